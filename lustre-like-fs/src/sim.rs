@@ -746,6 +746,7 @@ mod seeds_that_have_found_faults {
         a_node_fails_right_after_a_snapshot_of_an_object_whose_copies_may_differ: 35_774,
         after_a_power_cut_one_store_returns_while_the_daemon_of_the_other_is_restarting: 40_801,
         a_node_restarts_at_the_moment_of_the_periodic_check_of_handles: 52_732,
+        both_stores_lose_power_during_a_synchronous_write: 91_000_116,
         a_write_under_a_snapshot_meets_a_disk_that_has_just_died_and_comes_back: 4_000_717,
         a_store_returns_from_a_power_cut_while_only_clients_reach_the_other_copy: 5_000_138,
         a_store_is_expelled_just_after_its_disk_has_recovered: 7_000_040,

@@ -56,7 +56,7 @@ pub struct File {
     /// A read has shown that a write was lost, and no fsync has failed since.
     has_lost: bool,
     is_running: bool,
-    /// The fsyncs that have not succeeded at once, as when a fault has struck one of their stores.
+    /// The fsyncs and synchronous writes that have not succeeded at once, as when a fault has struck one of their stores.
     pub interrupted_syncs: u32,
 }
 
@@ -259,7 +259,18 @@ impl Program {
                 .await?;
             if written == length { Ok(()) } else { Err(Errno::NOSPC.into()) }
         };
-        self.change(units, value, write).await;
+        let counted =
+            async { if request.syncs { self.count_if_interrupted(write).await } else { write.await } };
+        self.change(units, value, counted).await;
+    }
+
+    async fn count_if_interrupted(&self, sync: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        // It counts from the start, because this program may die first.
+        self.file(|file| file.interrupted_syncs += 1);
+        let (started, result) = (Instant::now(), sync.await);
+        let is_prompt = result.is_ok() && started.elapsed() < Duration::from_secs(1);
+        self.file(|file| file.interrupted_syncs -= u32::from(is_prompt));
+        result
     }
 
     async fn change(&self, units: Range<u64>, value: Value, change: impl Future<Output = Result<(), Error>>) {
@@ -281,12 +292,7 @@ impl Program {
     }
 
     pub async fn sync(&self) {
-        // It counts from the start, because this program may die first.
-        self.file(|file| file.interrupted_syncs += 1);
-        let started = Instant::now();
-        let result = self.timed("fsync", self.client.sync(self.ino)).await;
-        let is_prompt = result.is_ok() && started.elapsed() < Duration::from_secs(1);
-        self.file(|file| file.interrupted_syncs -= u32::from(is_prompt));
+        let result = self.count_if_interrupted(self.timed("fsync", self.client.sync(self.ino))).await;
         self.file(|file| match result {
             Ok(()) => {
                 assert!(!file.has_lost, "fsync of inode {} succeeds, but a write was lost", self.ino);
