@@ -101,19 +101,30 @@ impl Notifier {
     /// # Errors
     /// The kernel rejects the notification, or the child process cannot be created.
     pub fn raise_size(&self, ino: u64, size: NonZeroU64) -> Result<(), Errno> {
-        let store = abi::StoreOut { nodeid: ino, offset: size.get() - 1, size: 1, padding: 0 };
-        let message = message(abi::NOTIFY_STORE, &[store.as_bytes(), &[0]]);
-        match self.run_in_child(Notifier::send_without_last_byte, &message) {
+        self.raise_size_through(ino, size.get() - 1, 1)
+    }
+
+    /// Like [`Notifier::raise_size`] for the size `offset + length`, but locks only the page at `offset`, where the store
+    /// fails.
+    ///
+    /// # Errors
+    /// The kernel rejects the notification, or the child process cannot be created.
+    #[doc(hidden)]
+    pub fn raise_size_through(&self, ino: u64, offset: u64, length: u32) -> Result<(), Errno> {
+        let store = abi::StoreOut { nodeid: ino, offset, size: length, padding: 0 };
+        let message = message(abi::NOTIFY_STORE, &[store.as_bytes(), &vec![0; length as usize]]);
+        match self.run_in_child(Notifier::send_without_data, &message) {
             Err(Errno::FAULT) => Ok(()),
             result => result,
         }
     }
 
-    /// Sends a message with a null pointer in the place of its last byte.
-    fn send_without_last_byte(&self, message: &[u8]) -> Result<(), Errno> {
+    /// Sends a store with a null pointer in the place of its data.
+    fn send_without_data(&self, message: &[u8]) -> Result<(), Errno> {
+        let (head, data) = message.split_at(size_of::<abi::OutHeader>() + size_of::<abi::StoreOut>());
         let parts = [
-            libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() - 1 },
-            libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+            libc::iovec { iov_base: head.as_ptr().cast_mut().cast(), iov_len: head.len() },
+            libc::iovec { iov_base: std::ptr::null_mut(), iov_len: data.len() },
         ];
         // SAFETY: the kernel only reads the parts, and checks their addresses. The first lies within `message`.
         if unsafe { libc::writev(self.0.as_raw_fd(), parts.as_ptr(), 2) } < 0 {
