@@ -55,10 +55,13 @@ impl KernelCache {
     /// As [`KernelCache::invalidate_pages`], but also waits for a page that a write keeps locked while its file moves.
     async fn invalidate_all_of(&self, ino: u64, range: Range<u64>) {
         let unmapping = Arc::new(self.unmappings.begin().await);
-        self.with_paged_file(ino, |file| file.last_page.note_drop(&range));
+        let last_fill = self.with_paged_file(ino, |file| file.last_page.fill_within(&range)).flatten();
         // The closure owns the unmapping, because the kernel goes on even if the caller stops waiting.
         let invalidate = move |to: &fuse::Notifier| (&unmapping, to.invalidate_pages(ino, range.clone())).1;
         self.notify_blocking(invalidate).await;
+        if let Some(fill) = last_fill {
+            self.with_paged_file(ino, |file| file.last_page.note_drop(fill));
+        }
         if self.state().may_have_written_back(ino) && !has_canary!(LeavesQueuedWriteBacks) {
             self.await_write_backs(ino).await;
         }

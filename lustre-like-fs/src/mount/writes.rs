@@ -101,11 +101,8 @@ impl RequestTask {
         }
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset + length));
-        if let Some(cache) = client.cache()
-            && let Some(tail) = cache.kernel.note_write(ino, offset + length, is_paged)
-        {
-            let _parked = self.pending.park();
-            Box::pin(cache.kernel.outgrow(ino, tail, offset + length, is_paged)).await;
+        if let Some(cache) = client.cache() {
+            self.requester().note_written_size(cache, offset + length, is_paged).await;
         }
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {

@@ -7,7 +7,6 @@
 use super::KernelCache;
 use super::locked_pages::INVALIDATION_WAIT;
 use crate::host::page_bytes;
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use tokio::time::timeout;
@@ -24,18 +23,33 @@ pub struct SuspectTail(Arc<Range<u64>>);
 #[derive(Default)]
 pub struct LastPage {
     is_stored_into: bool,
-    /// The end of a padded page that has been filled, and that the daemon has not dropped since.
-    filled_end: Option<u64>,
+    /// The kernel may have a valid page if this is its latest fill. In doubt, it stays.
+    fill: Option<PaddedFill>,
+    fills: u64,
     suspects: Vec<Weak<Range<u64>>>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct PaddedFill {
+    page_end: u64,
+    number: u64,
 }
 
 impl LastPage {
     pub fn note_fill(&mut self, file_bytes: u64) {
-        self.filled_end = Some(tail_after(file_bytes).end);
+        self.fills += 1;
+        self.fill = Some(PaddedFill { page_end: tail_after(file_bytes).end, number: self.fills });
     }
 
-    pub(super) fn note_drop(&mut self, range: &Range<u64>) {
-        self.filled_end.take_if(|end| range.start < *end && end.saturating_sub(page_bytes()) < range.end);
+    /// To be called before `range` is invalidated. Pass the result to [`LastPage::note_drop`] afterwards.
+    pub(super) fn fill_within(&self, range: &Range<u64>) -> Option<PaddedFill> {
+        self.fill.filter(|fill| {
+            range.start < fill.page_end && fill.page_end < range.end.saturating_add(page_bytes())
+        })
+    }
+
+    pub(super) fn note_drop(&mut self, dropped: PaddedFill) {
+        self.fill.take_if(|latest| *latest == dropped);
     }
 
     /// For a file that has had this size. `None` if nothing can be lost.
@@ -57,24 +71,34 @@ impl KernelCache {
         self.with_paged_file(ino, |file| {
             let size = file.size_bound();
             file.note_write(end, is_paged);
-            // A paged write keeps a page without valid data locked, and no mapping can have that.
-            let may_be_mapped = !is_paged || file.last_page.filled_end == Some(tail_after(size).end);
-            (size < end && may_be_mapped).then(|| file.last_page.suspect(size)).flatten()
+            (size < end).then(|| file.last_page.suspect(size)).flatten()
         })?
     }
 
     /// Raises the size over the part of `tail` that lies before `end`, and drops what may have been zeroed until then.
-    pub async fn outgrow(&self, ino: u64, tail: SuspectTail, end: u64, is_paged: bool) {
-        let Some(size) = NonZeroU64::new(end.min(tail.0.end)) else { return };
-        let raised = self.notify_blocking(move |notifier| notifier.raise_size(ino, size));
+    /// False if there was no page to drop.
+    pub async fn outgrow(&self, ino: u64, tail: SuspectTail, end: u64, is_paged: bool) -> bool {
+        let size = end.min(tail.0.end);
+        let raise_through = |offset: u64| {
+            self.notify_blocking(move |notifier| {
+                notifier.raise_size_through(ino, offset, (size - offset) as u32)
+            })
+        };
+        self.state().inodes.note_growth(ino, size);
+        let is_filled =
+            self.with_paged_file(ino, |file| file.last_page.fill_within(&tail.0)).flatten().is_some();
         if !is_paged {
-            raised.await
-        } else if timeout(INVALIDATION_WAIT, raised).await.is_err() {
-            // The kernel has dropped the page by itself, so this write has it locked.
-            self.with_paged_file(ino, |file| file.last_page.note_drop(&tail.0));
-            return;
+            raise_through(size - 1).await
+        } else if !is_filled || timeout(INVALIDATION_WAIT, raise_through(size - 1)).await.is_err() {
+            // The write keeps a page without valid data locked, and unlocks it before it raises the size.
+            self.with_paged_file(ino, |file| file.last_page.fill.take_if(|_| is_filled));
+            if let Some(before_page) = tail.0.end.checked_sub(page_bytes() + 1) {
+                raise_through(before_page).await
+            }
+            return false;
         }
-        self.drop_tail(ino, tail).await
+        self.drop_tail(ino, tail).await;
+        true
     }
 
     pub(super) async fn drop_tail(&self, ino: u64, tail: SuspectTail) {

@@ -37,18 +37,28 @@ impl<'a> Requester<'a> {
         let ino = lock.ino();
         let copied = offset..offset + (written.end - written.start);
         let has_pages = lock.is_exclusive();
-        if has_pages {
+        let may_differ = if has_pages {
             let mut state = cache.state();
             state.add_pages(ino, copied.clone());
-            if !state.may_have_refilled(ino, &copied, self.thread()) && written == copied {
-                return;
-            }
+            state.may_have_refilled(ino, &copied, self.thread()) || written != copied
         } else {
             cache.state().inodes.note_pages(ino);
-        }
+            true
+        };
         // The invalidation may wait for a read that needs another lock.
         drop(lock);
-        self.drop_copied_pages(cache, copied, has_pages).await
+        // If the write ends in a later page than that, it has kept this one locked.
+        let is_last_right = self.note_written_size(cache, copied.end, true).await;
+        if may_differ {
+            self.drop_copied_pages(cache, copied, has_pages && !is_last_right).await
+        }
+    }
+
+    /// Records that the kernel's size will be at least `end`. True if that took dropping the file's former last page.
+    pub async fn note_written_size(&self, cache: &Cache, end: u64, is_paged: bool) -> bool {
+        let Some(tail) = cache.kernel.note_write(self.header.nodeid, end, is_paged) else { return false };
+        let _parked = self.pending.park();
+        Box::pin(cache.kernel.outgrow(self.header.nodeid, tail, end, is_paged)).await
     }
 
     /// Invalidates the pages that this write has been copied into. The caller holds no lock.

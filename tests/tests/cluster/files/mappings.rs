@@ -75,15 +75,15 @@ fn writes_to_a_page_that_a_mapping_keeps_dirtying_are_not_lost() {
 /// prints how many bytes of the file are zero.
 const STORES_BESIDE_GROWTH: &str = r#"
 import ctypes, mmap, os, time
-for flags in os.O_APPEND, os.O_APPEND | os.O_SYNC, os.O_SYNC, None:
+for flags, size in (os.O_APPEND, 100), (os.O_APPEND | os.O_SYNC, 5000), (os.O_SYNC, 100), (None, 70000):
     path = f"/ssi/growing{flags}"
     with open(path, "wb") as new:
-        new.write(b"x" * 100)
+        new.write(b"x" * size)
     file = os.open(path, os.O_RDWR)
     writer = file if flags is None else os.open(path, os.O_WRONLY | flags)
-    os.lseek(writer, 100, os.SEEK_SET)
+    os.lseek(writer, size, os.SEEK_SET)
     shared = memoryview(mmap.mmap(-1, 16)).cast("Q")
-    shared[0] = 100
+    shared[0] = size
     if os.fork() == 0:
         libc = ctypes.CDLL(None)
         libc.mmap.restype = ctypes.c_void_p
@@ -109,7 +109,7 @@ fn records_that_extend_a_page_stay_although_a_mapping_keeps_dirtying_it() {
     let cluster = cluster!(2);
     let ran = cluster.on(1, &["python3", "-c", STORES_BESIDE_GROWTH]);
     assert_eq!(ran.out, "0 0 0 0 ", "{ran:?}");
-    assert_eq!(cluster.ok(2, "cat /ssi/growing* | tr -cd xs | wc -c"), (4 * 15_100).to_string());
+    assert_eq!(cluster.ok(2, "cat /ssi/growing* | tr -cd xs | wc -c"), (75_200 + 4 * 150 * 100).to_string());
 }
 
 #[test]
