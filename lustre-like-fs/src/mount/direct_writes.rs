@@ -29,6 +29,12 @@ impl Drop for DirectWriteGuard<'_> {
     }
 }
 
+/// The offset and the bytes of the part within `range` of a write at `offset`.
+pub(super) fn part_within(offset: u64, data: &Bytes, range: &Range<u64>) -> Option<(u64, Bytes)> {
+    let (start, end) = (range.start.max(offset), range.end.min(offset + data.len() as u64));
+    (start < end).then(|| (start, data.slice((start - offset) as usize..(end - offset) as usize)))
+}
+
 impl DirectWrites {
     pub fn begin(&self, ino: u64, offset: u64, data: Bytes) -> DirectWriteGuard<'_> {
         DirectWriteGuard { writes: self, key: self.0.lock().insert(DirectWrite { ino, offset, data }) }
@@ -36,16 +42,12 @@ impl DirectWrites {
 
     /// The offset and the bytes of each write's part within `range`.
     pub fn within(&self, ino: u64, range: &Range<u64>) -> Vec<(u64, Bytes)> {
-        let part = |DirectWrite { offset, data, .. }: &DirectWrite| {
-            let (start, end) = (range.start.max(*offset), range.end.min(offset + data.len() as u64));
-            (start < end).then(|| (start, data.slice((start - offset) as usize..(end - offset) as usize)))
-        };
         self.0
             .lock()
             .iter()
             .map(|(_, write)| write)
             .filter(|write| write.ino == ino)
-            .filter_map(part)
+            .filter_map(|write| part_within(write.offset, &write.data, range))
             .collect()
     }
 }

@@ -4,6 +4,7 @@
 //! and filled, it lacks those bytes, and a store into a mapping has the old ones written back. A partly written last
 //! page is invalidated only after the write's reply, when applying the write again could undo a later store.
 
+use super::direct_writes::part_within;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slab::Slab;
@@ -34,12 +35,12 @@ struct Fill {
 
 impl Fill {
     fn note(&mut self, UnstoredBytes { ino, offset, data, is_append }: &UnstoredBytes) {
-        let (start, end) = (self.range.start.max(*offset), self.range.end.min(offset + data.len() as u64));
-        if *ino == self.ino && start < end {
-            let bytes = data[(start - offset) as usize..(end - offset) as usize].to_vec();
+        if *ino == self.ino
+            && let Some((start, bytes)) = part_within(*offset, data, &self.range)
+        {
             self.patches.push(Patch {
                 start: (start - self.range.start) as usize,
-                bytes,
+                bytes: bytes.to_vec(),
                 is_append: *is_append,
             });
         }
