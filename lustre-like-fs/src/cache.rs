@@ -36,6 +36,7 @@ pub use backend::Backend;
 pub use io::IoGuard;
 pub use kernel::growth::PagedFile;
 pub use kernel::queued_pages::{BACKGROUND_MAX, BackgroundRequest};
+pub use kernel::tails::SuspectBytes;
 pub use kernel::unmappings;
 pub use read_ahead::{ReadAhead, StreamRead};
 pub use records::UntrackedChanges;

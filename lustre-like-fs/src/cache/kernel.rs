@@ -3,7 +3,7 @@
 pub mod growth;
 mod locked_pages;
 pub mod queued_pages;
-mod tails;
+pub mod tails;
 pub mod unmappings;
 
 use super::state::CacheState;
@@ -55,12 +55,13 @@ impl KernelCache {
     /// As [`KernelCache::invalidate_pages`], but also waits for a page that a write keeps locked while its file moves.
     async fn invalidate_all_of(&self, ino: u64, range: Range<u64>) {
         let unmapping = Arc::new(self.unmappings.begin().await);
-        let last_fill = self.with_paged_file(ino, |file| file.last_page.fill_within(&range)).flatten();
+        let fills = self.with_paged_file(ino, |file| file.last_page.fills);
+        let dropped = range.clone();
         // The closure owns the unmapping, because the kernel goes on even if the caller stops waiting.
         let invalidate = move |to: &fuse::Notifier| (&unmapping, to.invalidate_pages(ino, range.clone())).1;
         self.notify_blocking(invalidate).await;
-        if let Some(fill) = last_fill {
-            self.with_paged_file(ino, |file| file.last_page.note_drop(fill));
+        if let Some(fills) = fills {
+            self.with_paged_file(ino, |file| file.last_page.note_drop(&dropped, fills));
         }
         if self.state().may_have_written_back(ino) && !has_canary!(LeavesQueuedWriteBacks) {
             self.await_write_backs(ino).await;
@@ -82,12 +83,16 @@ impl KernelCache {
     }
 
     pub(super) async fn raise_size(&self, ino: u64, size: u64) {
+        let tail = self.suspect_growth(ino, size);
         self.outwait_readers(ino, size).await;
         self.state().inodes.note_growth(ino, size);
         if let Some(size) = NonZeroU64::new(size) {
             self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
         }
         self.with_paged_file(ino, |file| file.grows_to(size).then(|| file.note_size(size)));
+        if let Some(tail) = tail {
+            Box::pin(self.drop_tail(ino, tail)).await;
+        }
     }
 
     /// Has the kernel write back one file's pages, if a mapping may have changed some.

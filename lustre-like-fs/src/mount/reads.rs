@@ -51,10 +51,16 @@ impl RequestTask {
                     Box::pin(correction.correct_size(self.requester(), descriptor)).await?;
                     continue;
                 }
-                self.requester().with_paged_file(|file| {
-                    file.note_padding(offset + length as u64);
-                    file.last_page.note_fill(offset + length as u64);
-                });
+                if handle & WRITING_HANDLE != 0
+                    && let Some(cache) = self.client().cache()
+                    && !cache.kernel.is_stored_into(ino)
+                    && Box::pin(self.requester().fills_mapping()).await
+                {
+                    cache.kernel.expect_stores(ino);
+                }
+            }
+            if paged {
+                self.requester().with_paged_file(|file| file.note_fill(&range, offset + length as u64));
             }
             if !is_writable {
                 break (lock, pieces, fill);

@@ -3,7 +3,7 @@
 //! and clears no set-id bits or capabilities.
 
 use super::{ReplyResult, RequestTask};
-use crate::cache::{LockDemand, now};
+use crate::cache::{LockDemand, SuspectBytes, now};
 use crate::host::has_canary;
 use crate::model::Error;
 use crate::rpc::IoAccessMode;
@@ -17,6 +17,8 @@ impl RequestTask {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u32);
         self.mount.mappings.note_writable_pages(ino, handle);
         client.cache().inspect(|cache| drop(cache.kernel.unmappings.note()));
+        // The last daemon may have filled these pages.
+        client.cache().inspect(|cache| cache.kernel.note_paged_reader(ino, handle, None));
         let range = offset..offset + u64::from(length);
         let suspects =
             client.cache().map(|cache| cache.kernel.note_write_back(ino, &range)).unwrap_or_default();
@@ -33,7 +35,7 @@ impl RequestTask {
         handle: u64,
         offset: u64,
         data: &Bytes,
-        suspects: &[Range<u64>],
+        suspects: &[SuspectBytes],
     ) -> Result<(), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let need = LockDemand { is_urgent: true, ..LockDemand::new(now().steady, ino, IoAccessMode::Write) };
@@ -66,26 +68,33 @@ impl RequestTask {
         Box::pin(self.repeat_direct_writes(&range)).await
     }
 
-    /// Of `suspects`, stores only the bytes that are not zero and that the file does not have.
+    /// Of `suspects`, stores only the bytes that are not zero and that the file does not have. If a zero that is
+    /// left out may be the program's, the file's next sync fails.
     async fn store_around_zeros(
         &self,
         handle: u64,
         offset: u64,
         data: &Bytes,
-        suspects: &[Range<u64>],
+        suspects: &[SuspectBytes],
     ) -> Result<(), Error> {
         let (client, ino, range) = (self.client(), self.header.nodeid, offset..offset + data.len() as u64);
         self.before_write(handle, range.clone()).await?;
         client.drain(ino).await;
         let mut parts = RangeSet::from_iter([range]);
-        for suspect in suspects {
+        let mut may_be_lost = false;
+        for SuspectBytes { range: suspect, is_exposed } in suspects {
             let stored =
                 client.read_pooled(ino, suspect.start, (suspect.end - suspect.start) as u32).await?.concat();
             for (at, old) in suspect.clone().zip(stored) {
-                if [0, old].contains(&data[(at - offset) as usize]) {
+                let new = data[(at - offset) as usize];
+                if [0, old].contains(&new) {
                     parts.remove(at..at + 1);
+                    may_be_lost |= *is_exposed && new != old;
                 }
             }
+        }
+        if may_be_lost {
+            self.requester().record_lost_pages(&Errno::IO.into());
         }
         for part in parts {
             let bytes = data.slice((part.start - offset) as usize..(part.end - offset) as usize);

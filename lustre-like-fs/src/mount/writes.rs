@@ -101,8 +101,8 @@ impl RequestTask {
         }
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset + length));
-        if let Some(cache) = client.cache() {
-            self.requester().note_written_size(cache, offset + length, is_paged).await;
+        if let Some(cache) = client.cache().filter(|_| !is_paged) {
+            self.requester().note_written_size(cache, offset + length, false).await;
         }
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {

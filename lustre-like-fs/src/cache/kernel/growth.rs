@@ -8,7 +8,7 @@
 //! outside that step. It grows by a write or a notification, which zero nothing.
 
 use super::KernelCache;
-use super::tails::LastPage;
+use super::tails::{LastPage, SuspectTail};
 use crate::host;
 use crate::model::Attr;
 use base::status::StatusFile;
@@ -49,7 +49,7 @@ pub struct PagedFile {
     is_pending: bool,
     /// Those that the kernel has. `None` once they have changed, because it then needs a reply that it does not ignore.
     permissions: Option<Permissions>,
-    pub last_page: LastPage,
+    pub(super) last_page: LastPage,
 }
 
 impl PagedFile {
@@ -57,6 +57,19 @@ impl PagedFile {
         if !at.is_multiple_of(crate::host::page_bytes()) {
             self.paddings = self.paddings.start.min(at)..self.paddings.end.max(at + 1);
         }
+    }
+
+    /// To be called before the reply to a fill of `range`, whose data reaches to `end`.
+    pub fn note_fill(&mut self, range: &Range<u64>, end: u64) {
+        let is_short = end < range.end;
+        if is_short {
+            self.note_padding(end);
+        }
+        self.last_page.note_fill(range, if is_short { end } else { self.bound });
+    }
+
+    pub(super) fn suspect_growth(&mut self, size: u64) -> Option<SuspectTail> {
+        (self.bound < size).then(|| self.last_page.suspect(self.bound)).flatten()
     }
 
     /// The kernel has this size, or ignores all replies until it has.
@@ -145,14 +158,12 @@ impl KernelCache {
             Box::pin(self.invalidate_pages(attr.ino, added.clone())).await;
         }
         if may_ignore_reply {
-            let tail = self.with_paged_file(attr.ino, |file| file.last_page.suspect(added.start)).flatten();
             Box::pin(self.raise_size(attr.ino, attr.size)).await;
-            if let Some(tail) = tail.filter(|_| !added.is_empty()) {
-                Box::pin(self.drop_tail(attr.ino, tail)).await;
-            }
         } else {
             self.outwait_readers(attr.ino, attr.size).await;
-            self.with_paged_file(attr.ino, |file| file.note_write(attr.size, true));
+            if let Some(tail) = self.note_write(attr.ino, attr.size, true) {
+                Box::pin(self.drop_tail(attr.ino, tail)).await;
+            }
         }
     }
 

@@ -13,13 +13,23 @@ use tokio::time::timeout;
 /// reading them needs.
 const MAPS_WAIT: Duration = Duration::from_secs(1);
 
+const POPULATING_CALLS: [libc::c_long; 5] =
+    [libc::SYS_mmap, libc::SYS_mremap, libc::SYS_mlock, libc::SYS_mlock2, libc::SYS_mlockall];
+
+fn populates(call: ThreadCall) -> bool {
+    matches!(call, ThreadCall::Known { number, .. } if POPULATING_CALLS.contains(&number))
+}
+
 impl Requester<'_> {
     /// Whether the caller is in `mlock`, or maps with `MAP_POPULATE`. The kernel then repeats a refused read for ever.
     pub(super) async fn is_populating(&self) -> bool {
-        const CALLS: [libc::c_long; 5] =
-            [libc::SYS_mmap, libc::SYS_mremap, libc::SYS_mlock, libc::SYS_mlock2, libc::SYS_mlockall];
+        populates(processes::system_call(&**self.processes, self.header.pid).await)
+    }
+
+    /// Whether the caller is seen to fill a mapping. Unlike a look at its mappings, this cannot wait for a page fault.
+    pub(in crate::mount) async fn fills_mapping(&self) -> bool {
         let call = processes::system_call(&**self.processes, self.header.pid).await;
-        matches!(call, ThreadCall::Known { number, .. } if CALLS.contains(&number))
+        call == ThreadCall::Outside || populates(call)
     }
 
     /// Whether the caller is in a system call that reads the file, or is outside the mount's pid namespace.

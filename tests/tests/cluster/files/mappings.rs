@@ -112,6 +112,46 @@ fn records_that_extend_a_page_stay_although_a_mapping_keeps_dirtying_it() {
     assert_eq!(cluster.ok(2, "cat /ssi/growing* | tr -cd xs | wc -c"), (75_200 + 4 * 150 * 100).to_string());
 }
 
+/// From a file's first fault on, one thread has its page written back while another adds records and zeroes a byte of
+/// each through the mapping. Prints how many files are wrong.
+const ZEROS_INTO_NEW_RECORDS: &str = r#"
+import ctypes, mmap, os, threading
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+wrong = 0
+for number in range(40):
+    path, start = f"/ssi/records{number}", 100 + number % 2 * mmap.PAGESIZE
+    with open(path, "wb") as new:
+        new.write(b"x" * start)
+    file = os.open(path, os.O_RDWR)
+    os.lseek(file, start, os.SEEK_SET)
+    address = libc.mmap(None, ctypes.c_size_t(1 << 20), 3, mmap.MAP_SHARED, file, ctypes.c_long(0))
+    done = threading.Event()
+    def write_back():
+        while not done.wait(0.0001):
+            ctypes.memset(address + start - 1, ord("x"), 1)
+            libc.sync_file_range(file, ctypes.c_long(0), ctypes.c_long(0), 2)
+    ctypes.memset(address + start - 1, ord("x"), 1)
+    thread = threading.Thread(target=write_back)
+    thread.start()
+    for at in range(start, start + 500, 100):
+        os.write(file, b"x" * 100)
+        ctypes.memset(address + at + 1, 0, 1)
+    done.set()
+    thread.join()
+    libc.munmap(ctypes.c_void_p(address), ctypes.c_size_t(1 << 20))
+    os.fsync(file)
+    os.close(file)
+    wrong += open(path, "rb").read() != b"x" * start + (b"x\0" + b"x" * 98) * 5
+print(wrong)
+"#;
+
+#[test]
+fn a_zero_that_is_stored_into_a_new_record_stays_from_the_first_write_back_on() {
+    let ran = cluster!(2).on(1, &["python3", "-c", ZEROS_INTO_NEW_RECORDS]);
+    assert_eq!(ran.out, "0\n", "{ran:?}");
+}
+
 #[test]
 fn a_node_that_keeps_dirtying_pages_gives_the_file_up() {
     let cluster = cluster!(2);
