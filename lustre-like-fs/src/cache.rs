@@ -29,6 +29,7 @@ mod sim;
 mod state;
 mod times;
 mod turn;
+mod unmoved;
 mod writeback;
 
 pub use crate::host::now;
@@ -201,6 +202,11 @@ impl Cache {
 
     pub fn notifier(&self) -> &fuse::Notifier {
         &self.kernel.notifier
+    }
+
+    /// Whether an earlier daemon may have given the kernel this inode.
+    pub fn may_have_inherited(&self, ino: u64) -> bool {
+        self.predecessor.has_cached() && self.notifier().invalidate_attributes(ino).is_ok()
     }
 
     /// Waits for directories that have been renamed.

@@ -126,7 +126,7 @@ struct MountState {
     reservations: reservations::Reservations,
     announcements: sizes::Announcements,
     size_changes: size_changes::SizeChanges,
-    moves: moves::PendingMoves,
+    moves: Arc<moves::PendingMoves>,
     listings: listings::ListingEndCookies,
     retries: races::SyscallRetries,
     fifos: ipc::FifoState,
@@ -232,7 +232,11 @@ impl Filesystem for Mount {
         if client.cache.set(cache.clone()).is_ok() {
             self.shared.inherit_gateways();
             ipc::serve_handovers(&self.shared);
-            let follow = moves::follow(client.clone(), cache.clone(), self.shared.processes.clone());
+            let follow = self.shared.moves.clone().follow(
+                client.clone(),
+                cache.clone(),
+                self.shared.processes.clone(),
+            );
             self.tasks
                 .lock()
                 .extend([self.runtime.spawn(cache.run(client.clone(), writes)), self.runtime.spawn(follow)]);

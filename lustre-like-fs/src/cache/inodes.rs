@@ -19,10 +19,6 @@ struct KernelInode {
     size_bound: u64,
     atime: i64,
     mtime: i64,
-    /// Of a directory: where it was last looked up; 0 if that is not known.
-    parent: u64,
-    /// The kernel's tree of names may still have the directory below another parent.
-    is_misplaced: bool,
     /// How many invalidations have run without the file's size, since the kernel was last given it.
     missed_sizes: u32,
     /// This daemon has seen pages of the file being filled or written.
@@ -62,27 +58,9 @@ impl KernelInodes {
         self.0.get(&ino).map(|known| known.size_bound)
     }
 
-    /// Records where a lookup that has just been counted found a directory. The kernel may fail to move it there.
-    pub fn found_in(&mut self, ino: u64, parent: u64) {
-        if let Some(known) = self.0.get_mut(&ino) {
-            known.is_misplaced |= known.lookups > 1 && known.parent != parent;
-            known.parent = parent;
-        }
-    }
-
-    /// Records a rename by this node's kernel.
-    pub fn renamed(&mut self, ino: u64, parent: u64) {
-        self.0.entry(ino).and_modify(|known| (known.parent, known.is_misplaced) = (parent, false));
-    }
-
-    /// Records that a path walk has reached the directory, so the kernel has it in the right place.
-    pub fn reached(&mut self, ino: u64) {
-        self.0.entry(ino).and_modify(|known| known.is_misplaced = false);
-    }
-
-    /// Whether the kernel may have the directory elsewhere than in `parent`; `None` if this daemon has not given it out.
-    pub fn may_be_outside(&self, ino: u64, parent: u64) -> Option<bool> {
-        self.0.get(&ino).map(|known| known.is_misplaced || known.parent != parent)
+    /// Whether the lookup that has just been counted is the only one.
+    pub fn is_new(&self, ino: u64) -> bool {
+        self.0.get(&ino).is_some_and(|known| known.lookups == 1)
     }
 
     /// Records that an invalidation has to run without the file's size. Returns the size in the latest reply.

@@ -12,6 +12,8 @@ struct RecentLookup {
     thread: Option<u32>,
     /// The kernel has dropped the name under its directory's lock, so no rename is using it.
     is_invalidated: bool,
+    /// This kernel has itself renamed the inode to the name, and no lookup has found it elsewhere since.
+    is_renamed: bool,
 }
 
 #[derive(Default)]
@@ -24,7 +26,8 @@ pub struct RecentLookups {
 
 impl RecentLookups {
     pub fn add(&mut self, ino: u64, place: &EntryName, until: Duration, thread: Option<u32>) {
-        let mut new = RecentLookup { place: place.clone(), until, thread, is_invalidated: false };
+        let is_renamed = self.was_renamed_to(ino, place);
+        let mut new = RecentLookup { place: place.clone(), until, thread, is_invalidated: false, is_renamed };
         match self.take(ino) {
             Some(old) if old.place == *place && old.thread != thread && self.is_usable(ino, &old) => {
                 (new.until, new.thread) = (until.max(old.until), None)
@@ -79,8 +82,9 @@ impl RecentLookups {
         self.take(ino).is_some_and(|sighting| time < sighting.until)
     }
 
-    pub fn is_at(&self, ino: u64, place: &EntryName) -> bool {
-        self.at(place) == Some(ino)
+    /// Whether the last that is known of the inode is that this kernel has renamed it to `place`.
+    pub fn was_renamed_to(&self, ino: u64, place: &EntryName) -> bool {
+        self.by_ino.get(&ino).is_some_and(|sighting| sighting.is_renamed && sighting.place == *place)
     }
 
     pub fn at(&self, place: &EntryName) -> Option<u64> {
@@ -94,7 +98,9 @@ impl RecentLookups {
             .map(|(from, _)| self.at(from).and_then(|ino| Some((ino, self.take(ino)?))))
             .collect();
         for (taken, (_, to)) in taken.into_iter().zip(moves) {
-            taken.into_iter().for_each(|(ino, old)| self.add(ino, to, old.until, old.thread));
+            let Some((ino, old)) = taken else { continue };
+            self.add(ino, to, old.until, old.thread);
+            self.by_ino.entry(ino).and_modify(|sighting| sighting.is_renamed = true);
         }
     }
 

@@ -30,6 +30,7 @@ use super::log::{Log, LogMemory, RANGE_LOCK, Record, StoredReply, rows_of};
 use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
+use super::unmoved::UnmovedDirectories;
 use crate::host::RequestTime;
 use crate::model::undo::Actor;
 use crate::model::{DentryRecord, Error, InodeCounters, record};
@@ -76,6 +77,7 @@ pub struct CacheState {
     pub log: Log,
     pub names: KernelDentries,
     pub inodes: KernelInodes,
+    pub unmoved: UnmovedDirectories,
     pub sightings: RecentLookups,
     pub closing: file_locks::ClosingHandles,
     pub held: held::HeldChanges,
@@ -106,6 +108,7 @@ impl CacheState {
             log,
             names: KernelDentries::default(),
             inodes: KernelInodes::default(),
+            unmoved: UnmovedDirectories::default(),
             sightings: RecentLookups::default(),
             closing: Default::default(),
             held: Default::default(),

@@ -13,7 +13,7 @@ impl RequestTask {
     pub(super) async fn getattr(&self) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         self.mount.retries.entered(ino);
-        if let Some(moved) = self.mount.moves.take(self.header.pid, ino) {
+        for moved in self.mount.moves.take(self.header.pid, ino) {
             Box::pin(self.mount.moves.complete_move(self.requester(), moved)).await;
         }
         let may_cache = ino != fuse::ROOT_ID || self.mount.knows_root_mode.load(Relaxed);

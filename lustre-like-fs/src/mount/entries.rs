@@ -25,8 +25,8 @@ impl RequestTask {
     pub(super) fn entry(&self, place: &EntryName, attr: &Attr) -> EntryOut {
         let mut entry = self.uncached_entry(attr);
         let is_directory = attr.mode & KIND_MASK == DIRECTORY;
-        if is_directory {
-            self.client().cache().inspect(|cache| cache.state().inodes.found_in(attr.ino, place.parent));
+        if let Some(cache) = self.client().cache().filter(|_| is_directory) {
+            cache.state().found_directory(attr.ino, place, || cache.may_have_inherited(attr.ino));
         }
         let awaits_move = is_directory && self.mount.moves.concern(attr.ino);
         if let Some(mut state) = self.client().cache().and_then(|cache| cache.state_for_kernel()) {
@@ -66,6 +66,7 @@ impl RequestTask {
                     Box::pin(self.snapshots_entry(&place)).await?
                 }
                 Err(Error::Errno(Errno::NOENT)) => {
+                    self.mount.moves.cancel(self.header.pid);
                     let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
                     let entry_valid =
                         state.map_or(Duration::ZERO, |mut state| state.give_name(now(), &place, 0));

@@ -98,15 +98,15 @@ impl RequestTask {
     /// cached.
     fn listed_entry(&self, entry: &Entry) -> EntryOut {
         let cached = || {
-            let mut state =
-                self.client().cache().filter(|_| entry.cookie > PARENT_COOKIE)?.state_for_kernel()?;
+            let cache = self.client().cache().filter(|_| entry.cookie > PARENT_COOKIE)?;
+            let mut state = cache.state_for_kernel()?;
             let (now, place) = (now(), EntryName { parent: self.header.nodeid, name: entry.name.clone() });
             let attr = state.give_attributes(now.steady, entry.ino)?;
             let entry_valid =
                 Some(state.give_name(now, &place, entry.ino)).filter(|valid| !valid.is_zero())?;
             state.inodes.count_lookup(&attr);
             if attr.mode & libc::S_IFMT == libc::S_IFDIR {
-                state.inodes.found_in(entry.ino, place.parent);
+                state.found_directory(entry.ino, &place, || cache.may_have_inherited(entry.ino));
             }
             let attr = fuse_attr(&attr);
             let attr_valid = if self.mount.size_changes.may_cache(entry.ino, self.header.pid) {

@@ -83,6 +83,7 @@ impl RequestTask {
 
     async fn rename(&self, from: EntryName, to: EntryName, flags: u32) -> ReplyResult {
         self.client().cache().inspect(|cache| _ = cache.state().sightings.thread_went_on(self.header.pid));
+        self.mount.moves.cancel(self.header.pid);
         self.requester().check_sticky(&from).await?;
         if flags & libc::RENAME_NOREPLACE == 0 {
             self.requester().check_sticky(&to).await?;

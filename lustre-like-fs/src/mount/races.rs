@@ -108,7 +108,8 @@ impl SyscallRetries {
             self.begin(thread, RetryCause::Kept(place.clone()));
         }
         self.entered(attr.ino);
-        if attr.mode & KIND_MASK == DIRECTORY && moves.may_have_to_move(from, attr.ino, place.parent) {
+        moves.note_walk(thread, attr.ino);
+        if attr.mode & KIND_MASK == DIRECTORY && moves.may_have_to_move(from, attr.ino, place) {
             Box::pin(moves.expect_move(from, attr.ino, place)).await;
         }
         let other = cache.state().sightings.other_name(began, attr.ino, place, previous == Some(attr.ino));
@@ -118,6 +119,7 @@ impl SyscallRetries {
         {
             cache.state().sightings.remove(began, attr.ino);
             self.begin(thread, RetryCause::Renamed(place.clone()));
+            moves.note_walk(thread, place.parent);
             // Drop the directory's attributes: a call that starts over then reveals itself by asking for them.
             let _ = cache.notifier().invalidate_attributes(place.parent);
             return Err(Errno::STALE.into());

@@ -27,6 +27,9 @@ impl CacheState {
     pub(super) fn forget_lookups(&mut self, ino: u64, lookups: u64) {
         let is_removed = self.inodes.is_removed(ino);
         self.inodes.forget(ino, lookups);
+        if !self.inodes.contains(ino) {
+            self.unmoved.remove(ino);
+        }
         if is_removed && !self.inodes.contains(ino) {
             self.log.change_jobs(|_, change| _ = change.generations.insert(ino, 0));
         }

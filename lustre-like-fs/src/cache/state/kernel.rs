@@ -103,6 +103,12 @@ impl CacheState {
         valid
     }
 
+    /// Records where a lookup that has just been counted found a directory. `is_inherited` says whether the kernel has
+    /// it from an earlier daemon.
+    pub fn found_directory(&mut self, ino: u64, place: &EntryName, is_inherited: impl FnOnce() -> bool) {
+        self.unmoved.found(ino, place, self.inodes.is_new(ino) && !is_inherited());
+    }
+
     /// Called before the kernel removes a name. The name's inode keeps the attributes that it has now.
     pub fn before_removal(&mut self, place: &EntryName) {
         if let Some(attr) = self.sightings.at(place).and_then(|ino| self.attributes(ino)) {
@@ -118,9 +124,7 @@ impl CacheState {
 
     /// The kernel is about to move a name, or swap two. Returns the directories whose attributes must be dropped for that.
     pub fn move_names(&mut self, moves: &[(&EntryName, &EntryName)]) -> Vec<u64> {
-        for (from, to) in moves {
-            self.sightings.at(from).inspect(|ino| self.inodes.renamed(*ino, to.parent));
-        }
+        moves.iter().for_each(|(from, _)| self.unmoved.vacate(from));
         self.sightings.moved(moves);
         let given: Vec<_> = moves.iter().map(|(from, _)| self.names.take(from.parent, &from.name)).collect();
         let mut doubtful = Vec::new();

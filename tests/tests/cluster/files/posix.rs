@@ -273,6 +273,21 @@ pub fn check_renames_of_moved_directories(cluster: &ssi_tests::Cluster) {
 }
 
 #[test]
+fn a_moved_directory_can_replace_another_below_parents_that_have_moved_too() {
+    let cluster = cluster!(2);
+    let [mut here, mut there] = [1, 2].map(|node| Python::on(&cluster, node, "unused"));
+    here.eval("os.makedirs('/ssi/new/todo/job'), os.mkdir('/ssi/new/done')");
+    here.eval("(job := os.open('/ssi/new/todo/job', 0))");
+    here.eval("[os.rename(f'/ssi/new/{name}', f'/ssi/{name}') for name in ('todo', 'done')]");
+    for _ in 0..scaled(3, 50) {
+        there.eval("os.rename('/ssi/todo/job', '/ssi/done/job'), os.mkdir('/ssi/todo/job')");
+        here.ok("os.rename('/ssi/done/job', '/ssi/todo/job')");
+        assert_eq!(here.eval("os.path.samestat(os.fstat(job), os.stat('/ssi/todo/job'))"), "True");
+        assert_eq!(there.eval("os.listdir('/ssi/done')"), "[]");
+    }
+}
+
+#[test]
 fn a_write_clears_the_set_id_bit_that_another_node_has_just_set() {
     if !is_root() {
         return println!("skipped: it needs root, to act as other users");
