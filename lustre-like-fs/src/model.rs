@@ -6,6 +6,7 @@ mod copy_notes;
 pub mod error;
 mod file_state;
 mod files;
+mod kept_writes;
 pub mod layout;
 #[allow(missing_docs, reason = "only hidden aliases export it")]
 mod objects;
@@ -28,6 +29,7 @@ pub(crate) use layout::{FILE_BYTES_MAX, Layout, StripePattern};
 pub use objects::*;
 pub(crate) use quota::{Limits, Quota, Subject, SubjectKind, Usage};
 pub use racks::*;
+pub(crate) use record::KeptWrites;
 pub(crate) use record::{
     DIRECTORY, DamageRecord, DentryRecord, FileLocksRecord, FormerTree, Inode, InodeCounters, KIND_MASK,
     ListingRecord, NodeRecord, PurgeRecord, QuotaRecord, REGULAR, ROOT, SETGID, SYMLINK, ScrubRecord,

@@ -125,9 +125,15 @@ pub enum CanaryBug {
     KeepsChangedNames,
     /// The holder of an exclusive lock places its appends itself, although another node has the file open for writing.
     AppendsBesideOtherWriter,
+    /// A keeper's write that was never recorded makes its copy the newer one.
+    ProtectsUnrecordedWrite,
+    /// A keeper's copy passes for complete although it lacks a recorded write.
+    GivesUpRecordedWrite,
+    /// The leader records a chunk whose write it has given up.
+    RecordsGivenUpWrite,
 }
 
-const CANARIES: [CanaryBug; 42] = [
+const CANARIES: [CanaryBug; 45] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -170,6 +176,9 @@ const CANARIES: [CanaryBug; 42] = [
     CanaryBug::RefusesWriteBack,
     CanaryBug::KeepsChangedNames,
     CanaryBug::AppendsBesideOtherWriter,
+    CanaryBug::ProtectsUnrecordedWrite,
+    CanaryBug::GivesUpRecordedWrite,
+    CanaryBug::RecordsGivenUpWrite,
 ];
 
 thread_local! {
@@ -642,6 +651,7 @@ mod undo {
 
 /// Each runs once as it is and once with its canary. Those of `copies` run under its oracle.
 mod stories {
+    use super::copies::keepers::{Purpose::*, Story::*, run as run_kept};
     use super::copies::stories::{Sequel, Story::*, run};
     use super::mounts::interrupted_append::{Appender, run as run_appends};
     use super::mounts::mappings::stories::{Story::*, run as run_mapped};
@@ -676,6 +686,17 @@ mod stories {
         run_appends;
         an_append_beside_a_mapping_leaves_an_interrupted_one_its_place: Appender::Direct, AppendsBesideOtherWriter;
         so_does_one_that_keeps_a_page_locked: Appender::Paged, AppendsBesideOtherWriter;
+    }
+
+    stories! {
+        run_kept;
+        an_interrupted_write_of_a_keeper_causes_no_conflict: (CutDuringWrite, Snapshot), ProtectsUnrecordedWrite;
+        neither_does_that_of_a_jobs_keeper: (CutDuringWrite, Job), ProtectsUnrecordedWrite;
+        nor_one_that_a_keepers_last_copy_has_missed: (CutAfterMark, Snapshot), ProtectsUnrecordedWrite;
+        a_snapshots_recorded_chunk_outlives_a_rollback: (RollbackAfterRecord, Snapshot), GivesUpRecordedWrite;
+        a_jobs_recorded_chunk_outlives_a_rollback: (RollbackAfterRecord, Job), GivesUpRecordedWrite;
+        a_snapshots_chunk_is_kept_again_after_a_rollback: (RollbackBeforeRecord, Snapshot), RecordsGivenUpWrite;
+        a_jobs_chunk_is_kept_again_after_a_rollback: (RollbackBeforeRecord, Job), RecordsGivenUpWrite;
     }
 
     stories! {
@@ -754,6 +775,7 @@ mod seeds_that_have_found_faults {
         a_power_cut_interrupts_a_rebuild_onto_a_new_disk: 81_000_089,
         the_leader_expels_a_store_just_after_its_daemon_has_recovered: 81_000_144,
         both_stores_fail_during_an_fsync: 82_000_097,
+        all_nodes_lose_power_during_the_write_of_a_keeper: 621_571_427,
     }
 
     seeds! {

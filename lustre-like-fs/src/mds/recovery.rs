@@ -241,7 +241,10 @@ impl Recovery {
                     (namespace.index.snapshots.epoch.0, namespace.index.storage.clone());
                 namespace.put(record::STORAGE_SETTINGS, &StorageSettings { altered_epoch, ..storage })?;
             }
-            namespace.make_only_current(object, store, |history| note_switch(history, records, copy, reason))
+            let is_complete = matches!(reason, Reason::LastCopy(Lack::UnsyncedWrites) | Reason::Newer)
+                && namespace.give_up_unrecorded(object, copy.seen.stamp, now_ns())?;
+            let note = |history: &mut ObjectHistory| note_switch(history, records, copy, reason, is_complete);
+            namespace.make_only_current(object, store, note)
         })?;
         let mut stamped = Ok(());
         if is_chosen {
@@ -268,8 +271,15 @@ fn has_gone_on(namespace: &Namespace<impl Store>, object: ObjectId, fork: Fork) 
     Ok(fork.is_chosen || is_written || namespace.sharing_snapshot(object)?.0 != 0)
 }
 
-/// Records how the other copies relate to the one that has become current.
-fn note_switch(history: &mut ObjectHistory, before: &Records, copy: FoundCopy, reason: Reason<'_>) {
+/// Records how the other copies relate to the one that has become current. `is_complete`: it has all recorded writes
+/// of a keeper.
+fn note_switch(
+    history: &mut ObjectHistory,
+    before: &Records,
+    copy: FoundCopy,
+    reason: Reason<'_>,
+    is_complete: bool,
+) {
     let (current, fork) = (&before.copies.current, Fork::at(copy.seen.stamp, now_ns()));
     let has_served = before.serves(&copy);
     history.was_chosen |= matches!(reason, Reason::Chosen(_));
@@ -277,7 +287,9 @@ fn note_switch(history: &mut ObjectHistory, before: &Records, copy: FoundCopy, r
     for &other in current.iter().chain(&before.marked).filter(|other| **other != copy.store) {
         match reason {
             Reason::LastCopy(Lack::Nothing) => {}
+            Reason::LastCopy(Lack::UnsyncedWrites) if is_complete => {}
             Reason::LastCopy(Lack::UnsyncedWrites) => history.note_fork(other, false, fork),
+            Reason::Newer if is_complete => history.distrust(&[other]),
             Reason::Newer => {
                 history.note_fork(other, false, fork);
                 history.distrust(&[other]);

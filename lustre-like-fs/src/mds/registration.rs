@@ -261,7 +261,7 @@ impl Registrar {
             Some(_) => true,
         };
         // The store may have been rolled back by too little for its generation to show it.
-        let fork = stamp(store).map(|stamp| Fork::at(stamp, now_ns()));
+        let fork = stamp(store);
         // A holder that has not answered here may still serve clients. With the old count of losses in its placement,
         // it would confirm an fsync of writes that this copy lacks.
         let holders = || self.live_holders(copies, store);
@@ -284,7 +284,7 @@ impl Registrar {
             }
             namespace.update_history(object, |history| history.distrust(&behind))?;
             if let Some(fork) = fork.filter(|_| !absence.is_rolled_back) {
-                namespace.note_fork(object, store, fork)?;
+                namespace.note_fork(object, store, fork, now_ns())?;
             }
             if is_unbroken {
                 return Ok(());

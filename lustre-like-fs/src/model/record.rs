@@ -166,6 +166,20 @@ pub struct Inode {
     /// The run that has opened all of its handles with [`crate::rpc::undo::JOB_HANDLE`]; 0 if several have.
     #[prost(fixed64, tag = "31")]
     pub(crate) writing_run: u64,
+    /// Only for a keeper, and only if all its chunks were recorded with the sequence numbers of their writes.
+    #[prost(message, optional, tag = "32")]
+    pub(crate) kept_writes: Option<KeptWrites>,
+}
+
+/// A keeper's inode has this for its recorded writes. A client sends one with the chunks that it has written.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct KeptWrites {
+    /// The highest sequence number of the writes; 0 from a primary that does not tell it.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// How often the leader has given up the unrecorded writes. A client sends the count from before it wrote.
+    #[prost(uint64, tag = "2")]
+    pub round: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -6,7 +6,9 @@
 use super::file_groups::StaleMarks;
 use super::{Batch, Namespace, Store, read_all, read_record};
 use crate::model::retention::Permit;
-use crate::model::{Error, Fork, Inode, Intact, ObjectHistory, ObjectId, ObjectRef, StoreNumber, record};
+use crate::model::{
+    Error, Fork, Inode, Intact, ObjectHistory, ObjectId, ObjectRef, StoreNumber, VersionStamp, record,
+};
 use crate::rpc::LIVES_FORMAT;
 use prost::Message;
 use rustix::io::Errno;
@@ -125,17 +127,43 @@ impl<S: Store> Namespace<S> {
         self.update_history(object, |stored| *stored = history)
     }
 
-    /// The copy on `store` goes on serving from `fork`, and has not been compared with the others.
+    /// To be called before the copy with this stamp goes on without a look at the others. True if it is a keeper's and
+    /// has all recorded writes. No earlier write can be recorded from now on, so the others have nothing to protect.
+    pub(crate) fn give_up_unrecorded(
+        &mut self,
+        object: ObjectId,
+        stamp: VersionStamp,
+        now: i64,
+    ) -> Result<bool, Error> {
+        #[cfg(test)]
+        if crate::sim::has(crate::sim::CanaryBug::ProtectsUnrecordedWrite) {
+            return Ok(false);
+        }
+        let Some(mut inode) = self.inode(object.ino)?.filter(|_| self.keeps_notes()) else {
+            return Ok(false);
+        };
+        if !inode.give_up_unrecorded(stamp) {
+            return Ok(false);
+        }
+        self.change(now, |change| {
+            change.put(&inode);
+            Ok(true)
+        })
+    }
+
+    /// The copy on `store` goes on serving from `stamp`, and has not been compared with the others.
     pub(crate) fn note_fork(
         &mut self,
         object: ObjectId,
         store: StoreNumber,
-        fork: Fork,
+        stamp: VersionStamp,
+        now: i64,
     ) -> Result<(), Error> {
         let Some(copies) = self.copies_of(object)?.filter(|_| self.keeps_notes()) else { return Ok(()) };
-        let marked = self.marked_stores(object)?;
+        let (marked, fork) = (self.marked_stores(object)?, Fork::at(stamp, now));
+        let is_complete = self.give_up_unrecorded(object, stamp, now)?;
         self.update_history(object, |history| {
-            for other in copies.current.iter().chain(&marked) {
+            for other in copies.current.iter().chain(&marked).filter(|_| !is_complete) {
                 history.note_fork(*other, copies.current.contains(other), fork);
             }
             history.edit(store, |note| note.fork = None);

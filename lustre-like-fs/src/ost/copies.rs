@@ -174,7 +174,8 @@ impl ObjectReplicator {
         // Fail if the placement has changed: a new copy may have missed the change, or another primary may have ordered it
         // differently.
         entry.is_valid(&known).then_some(()).ok_or(MISDIRECTED)?;
-        Ok(ObjectResponse { verifiers: placement.verifiers(object), ..response })
+        let sequence = if request.syncs { request.sequence } else { 0 };
+        Ok(ObjectResponse { verifiers: placement.verifiers(object), sequence, ..response })
     }
 
     /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its

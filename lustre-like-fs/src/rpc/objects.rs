@@ -430,6 +430,9 @@ pub struct ObjectResponse {
     /// The write is durable in all copies.
     #[prost(bool, tag = "49")]
     pub is_synced: bool,
+    /// The primary's number of a write that it was asked to sync.
+    #[prost(uint64, tag = "60")]
+    pub sequence: u64,
     #[prost(message, repeated, tag = "50")]
     pub spaces: Vec<StoreSpace>,
     /// For a request with `more` calls: the responses to all, in order.

@@ -163,6 +163,9 @@ pub struct Chunks {
     /// For a single chunk: a bit for each block that no copy had. It reads as an error in the snapshots.
     #[prost(fixed64, tag = "6")]
     pub lost_blocks: u64,
+    /// With `Kept`: the write that has brought them to the keeper.
+    #[prost(message, optional, tag = "7")]
+    pub receipt: Option<crate::model::KeptWrites>,
 }
 
 /// Says that an object's chunks from `first` on are holes, unless they have been kept.

@@ -130,6 +130,9 @@ pub struct OldChunks {
     /// The sender's handle on the keeper, whose inode the leader fills in.
     #[prost(message, optional, tag = "3")]
     pub handle: Option<Handle>,
+    /// With `Kept`: the writes that have brought the copied chunks to the keeper.
+    #[prost(message, optional, tag = "4")]
+    pub receipt: Option<crate::model::KeptWrites>,
 }
 
 /// A claimed file has its old contents durably.

@@ -5,6 +5,7 @@
 
 mod ending;
 mod events;
+pub mod keepers;
 mod oracle;
 mod programs;
 pub mod stories;

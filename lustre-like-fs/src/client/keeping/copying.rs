@@ -50,7 +50,8 @@ impl Client {
                 .pop()
                 .ok_or(Errno::IO)?;
             chunks.handle = Some(self.handle(keeper.ino, number));
-            written = self.write_keeper(&File::of_inode(keeper)?, offset, bytes).await;
+            let sequence = self.write_keeper(&File::of_inode(keeper.clone())?, offset, bytes).await;
+            written = sequence.map(|sequence| chunks.receipt = keeper.receipt(sequence));
         }
         let recorded = Chunks {
             numbers: if written.is_ok() { chunks.numbers.clone() } else { Vec::new() },
@@ -115,13 +116,13 @@ impl Client {
         Ok((bytes.into(), lost_blocks))
     }
 
-    /// Returns when all copies of the keeper have the bytes durably.
+    /// Returns the write's sequence number, when all copies of the keeper have the bytes durably.
     pub(in crate::client) async fn write_keeper(
         &self,
         keeper: &File,
         offset: u64,
         bytes: Bytes,
-    ) -> Result<(), Error> {
+    ) -> Result<u64, Error> {
         let (object, checksums) = (keeper.object(0).ok_or(Errno::IO)?, checksum::of_range(offset, &bytes));
         let request = ObjectRequest {
             checksums,
@@ -142,7 +143,10 @@ impl Client {
                 Err(Error::Errno(Errno::NOSPC)) if stuck.is_none() => {
                     (has_moved, stuck) = (true, Some(self.stuck(object.ino)))
                 }
-                result => return Ok(result?.is_synced.then_some(()).ok_or(Errno::IO)?),
+                Ok(response) => {
+                    return Ok(response.is_synced.then_some(response.sequence).ok_or(Errno::IO)?);
+                }
+                Err(error) => return Err(error),
             }
         }
     }

@@ -91,7 +91,7 @@ impl Client {
             );
             for result in join_all(copies).await {
                 let kept = match result {
-                    // The leader has run out of inode numbers for the moment.
+                    // The leader has run out of inode numbers for the moment, or has given up the write.
                     Err(Error::Errno(Errno::AGAIN)) => {
                         next = first;
                         continue;
@@ -112,7 +112,7 @@ impl Client {
         let Extent { offset, length } = extent_of(&step, old_size);
         let bytes = Bytes::from(self.read_pooled(ino, offset, length as u32).await?.concat());
         let region = Region { number: step.start / CHUNKS_PER_REGION, ..Region::default() };
-        let (mut chunks, mut written) = (OldChunks { ino, region, handle: None }, Ok(()));
+        let (mut chunks, mut written) = (OldChunks { ino, region, ..OldChunks::default() }, Ok(()));
         if bytes.len() as u64 == length && crate::client::keeping::is_zero(&bytes) {
             chunks.region.zeros = mask(&step);
         } else {
@@ -121,28 +121,27 @@ impl Client {
             let opened = self.call_undo(anchor, UndoCall::OpenKeeper(chunks.clone())).await?;
             let region = opened.region.ok_or(Errno::IO)?;
             let write = async {
+                let mut latest = 0;
                 for run in steps(step, |chunk| region.kept() & bit(*chunk) == 0) {
                     let part = extent_of(&run, old_size);
                     let part = bytes
                         .get((part.offset - offset) as usize..(part.offset - offset + part.length) as usize);
                     let (keeper, part) = opened.keeper.clone().zip(part).ok_or(Errno::IO)?;
-                    self.write_keeper(
-                        &File::of_inode(keeper)?,
-                        offset_in_keeper(&run),
-                        bytes.slice_ref(part),
-                    )
-                    .await?;
+                    let (keeper, part) = (File::of_inode(keeper)?, bytes.slice_ref(part));
+                    latest = latest.max(self.write_keeper(&keeper, offset_in_keeper(&run), part).await?);
                 }
-                Ok::<_, Error>(())
+                Ok::<_, Error>(opened.keeper.as_ref().and_then(|keeper| keeper.receipt(latest)))
             };
-            written = write.await;
+            written = write.await.map(|receipt| chunks.receipt = receipt);
             chunks.region.keeper = region.keeper;
             if written.is_err() {
                 chunks.region.copied = 0;
             }
         }
-        let region = self.call_undo(anchor, UndoCall::Kept(chunks)).await?.region.ok_or(Errno::IO)?;
-        written.map(|()| region.kept())
+        let sent = chunks.region.kept();
+        let kept = self.call_undo(anchor, UndoCall::Kept(chunks)).await?.region.ok_or(Errno::IO)?.kept();
+        written?;
+        Ok((sent & !kept == 0).then_some(kept).ok_or(Errno::AGAIN)?)
     }
 
     /// Gives a file its old size, data and mtime. Other writers get EBUSY meanwhile.

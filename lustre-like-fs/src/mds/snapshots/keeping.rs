@@ -5,7 +5,7 @@
 //! recorded here, and it is recorded only once its keeper has it durably.
 
 use crate::host::now_ns;
-use crate::model::{Error, Handle, Inode, ObjectId, SnapshotId, StripePattern, record};
+use crate::model::{Error, Handle, Inode, KeptWrites, ObjectId, SnapshotId, StripePattern, record};
 use crate::namespace::saved::{self, Cuts, KeptChunk, Saved, Scope};
 use crate::namespace::{Namespace, Store, read_all};
 use crate::rpc::{CHUNK_BYTES, CUTS_FORMAT, Chunks, Cut, SnapshotResponse};
@@ -134,7 +134,14 @@ impl<S: Store> Namespace<S> {
                     let ino = change.allocate_reserved()?;
                     let new = change
                         .unnamed_file(ino, &StripePattern { stripe_count: 1, ..StripePattern::UNSET })?;
-                    Inode { copies: file.copies, last_name: file.last_name.clone(), keeps: 1, ..new }
+                    let kept_writes = Some(KeptWrites::default());
+                    Inode {
+                        copies: file.copies,
+                        last_name: file.last_name.clone(),
+                        keeps: 1,
+                        kept_writes,
+                        ..new
+                    }
                 }
             };
             change.add_object(&mut keeper, 0)?;
@@ -154,7 +161,8 @@ impl<S: Store> Namespace<S> {
         self.commit(batch).map(|()| SnapshotResponse { inodes: vec![keeper], ..SnapshotResponse::default() })
     }
 
-    /// It only closes the handle if the snapshots have changed meanwhile. The reply is that of [`Namespace::unkept`].
+    /// It only closes the handle if the snapshots have changed meanwhile, or the write has been given up. The reply is
+    /// that of [`Namespace::unkept`].
     pub(super) fn record_kept(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
         let (mut added, keeper) = (Vec::new(), chunks.handle.as_ref().map(|handle| handle.ino));
         if let Some(shared) = self.still_shared(chunks)? {
@@ -189,6 +197,12 @@ impl<S: Store> Namespace<S> {
             // A request that is sent again finds its handle closed, and its keeper may have been destroyed since.
             let is_open = change.read(&record::open_key(handle))?.is_some();
             if let Some(mut keeper) = change.stored_inode(handle.ino)?.filter(|_| is_open) {
+                if keeper.has_given_up(chunks.receipt) {
+                    added.clear();
+                }
+                if !added.is_empty() {
+                    keeper.note_kept(chunks.receipt);
+                }
                 // The chunks are synced, so from now on a missing object is damage, and not one that was never written.
                 if let Some(object) = keeper.objects.as_mut().and_then(|map| map.get_mut(0)) {
                     object.durable |= !added.is_empty();

@@ -3,7 +3,7 @@
 
 use crate::host::now_ns;
 use crate::model::undo::{AnchorState, Obstacle, Region, RowKind};
-use crate::model::{Error, Handle, Inode, StripePattern, decode, record};
+use crate::model::{Error, Handle, Inode, KeptWrites, StripePattern, decode, record};
 use crate::namespace::{Namespace, Store, read_record};
 use crate::rpc::undo::{OldChunks, UndoResponse};
 use prost::Message;
@@ -41,7 +41,8 @@ impl<S: Store> Namespace<S> {
                     region.keeper = change.allocate_reserved()?;
                     change.write(key, region.encode_to_vec());
                     let pattern = StripePattern { stripe_count: 1, ..StripePattern::UNSET };
-                    Inode { copies, last_name, keeps: 1, ..change.unnamed_file(region.keeper, &pattern)? }
+                    let new = change.unnamed_file(region.keeper, &pattern)?;
+                    Inode { copies, last_name, keeps: 1, kept_writes: Some(KeptWrites::default()), ..new }
                 }
                 known => change.inode(known)?,
             };
@@ -58,7 +59,10 @@ impl<S: Store> Namespace<S> {
     /// A chunk's first record stays, because a later sender may have read what has replaced the old data.
     pub(super) fn record_old_chunks(&mut self, anchor: u64, chunks: &OldChunks) -> Result<Region, Error> {
         let (key, old) = self.region(anchor, chunks)?;
-        let (copied, zeros) = (chunks.region.copied & !old.kept(), chunks.region.zeros & !old.kept());
+        let (mut copied, zeros) = (chunks.region.copied & !old.kept(), chunks.region.zeros & !old.kept());
+        if copied != 0 && self.inode(old.keeper)?.is_some_and(|keeper| keeper.has_given_up(chunks.receipt)) {
+            copied = 0;
+        }
         let new = Region { copied: old.copied | copied, zeros: old.zeros | zeros, ..old };
         self.change(now_ns(), |change| {
             if new != old {
@@ -72,6 +76,7 @@ impl<S: Store> Namespace<S> {
                     .iter_mut()
                     .flat_map(|map| &mut map.objects)
                     .for_each(|object| object.durable = true);
+                keeper.note_kept(chunks.receipt);
                 change.put(&keeper);
             }
             if let Some(handle) = &chunks.handle {

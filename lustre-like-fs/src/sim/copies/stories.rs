@@ -95,17 +95,17 @@ pub async fn run(story: Story) -> u64 {
 }
 
 impl CopiesRun {
-    fn stop(&self, fault: NodeFault, store: StoreNumber) {
+    pub(super) fn stop(&self, fault: NodeFault, store: StoreNumber) {
         self.switch_off(fault, store.node());
         self.world.declare_down(store.node());
     }
 
-    async fn restart(&self, store: StoreNumber) {
+    pub(super) async fn restart(&self, store: StoreNumber) {
         self.world.boot(store.node());
         sleep(SETTLE).await;
     }
 
-    async fn write_synced(&self, habit: Habit, block: u64) {
+    pub(super) async fn write_synced(&self, habit: Habit, block: u64) {
         let file = &mut *self.files[habit as usize].lock().await;
         self.write_blocks(habit, file, block..block + 1, true).await.unwrap();
     }
@@ -152,7 +152,7 @@ impl CopiesRun {
         self.write_synced(Habit::Grows, 3).await;
     }
 
-    async fn restart_rolled_back(&self, primary: StoreNumber, other: StoreNumber) {
+    pub(super) async fn restart_rolled_back(&self, primary: StoreNumber, other: StoreNumber) {
         self.stop(NodeFault::Rollback, primary);
         self.stop(NodeFault::PowerCut, other);
         self.restart(primary).await;
