@@ -480,7 +480,7 @@ impl<'a> Controller<'a> {
 
     fn on_task(&mut self, TaskEvent { index: node, news }: TaskEvent) {
         if let Some(periodic) = self.periodic() {
-            periodic.has_lost_node |= matches!(news, TaskEventKind::Lost(_));
+            periodic.has_lost_node |= tells_of_lost_node(&news);
             if let TaskEventKind::Changed(change) = &news {
                 let code = TaskOutcome::of(change).map_or(0, |ending| ending.code());
                 periodic.has_lost_keeper |= ![0, crate::agent::USAGE_ERROR].contains(&code);
@@ -579,6 +579,7 @@ impl<'a> Controller<'a> {
         let message =
             if is_down { format!("{name} is DOWN") } else { format!("the job's relay on {name} has ended") };
         agents.retain(|agent| self.agents.alive.contains(agent));
+        self.periodic().into_iter().for_each(|own| own.has_lost_node |= is_down && !agents.is_empty());
         for agent in agents {
             self.lose_agent(agent, &TaskOutcome::Lost { message: message.clone() });
         }
@@ -717,5 +718,17 @@ impl<'a> Controller<'a> {
                 .iter_mut()
                 .for_each(|attachment| attachment.track(self.agents.links[node as usize].node, pid)),
         }
+    }
+}
+
+/// True if the task's node has died or hangs, whether or not the task had started.
+fn tells_of_lost_node(news: &TaskEventKind) -> bool {
+    match news {
+        TaskEventKind::Failed(failed) => {
+            failed.failure_kind() == pm::wire::FailureKind::Node
+                && [libc::EHOSTDOWN, libc::EHOSTUNREACH, libc::ETIMEDOUT]
+                    .contains(&failed.errno.cast_signed())
+        }
+        other => matches!(other, TaskEventKind::Lost(_)),
     }
 }

@@ -49,6 +49,20 @@ fn a_job_outlives_a_node_with_its_files() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_job_outlives_a_node_that_dies_before_it_has_started_its_ranks() {
+    let cluster = cluster!(3, "--failure-timeout=20s");
+    prepare(&cluster);
+    ssi_tests::faults::signal(&cluster.process(3, "ssid"), rustix::process::Signal::STOP);
+    let job = begin(&cluster, 1, "launch -H node2,node3 --ppn 1 || fail $?");
+    play(&cluster, 1, "await '[ -n \"$(launch_id)\" ]'");
+    cluster.kill_node(3);
+    play(&cluster, 1, "rm watch/hold*");
+    succeeds(job);
+    play(&cluster, 1, "diff <(digest plain/run) <(digest run) && grep 'node3) is DOWN' err || fail");
+}
+
+#[test]
 fn the_same_command_takes_a_job_without_a_save_back_to_its_start() {
     let cluster = cluster!(2);
     prepare(&cluster);
