@@ -1,9 +1,10 @@
 //! Drops and writes back what the kernel has cached. It calls no server, so a revocation can always wait for it.
 
 pub mod growth;
+pub mod last_page;
 mod locked_pages;
 pub mod queued_pages;
-pub mod tails;
+mod tails;
 pub mod unmappings;
 
 use super::state::CacheState;
@@ -55,13 +56,13 @@ impl KernelCache {
     /// As [`KernelCache::invalidate_pages`], but also waits for a page that a write keeps locked while its file moves.
     async fn invalidate_all_of(&self, ino: u64, range: Range<u64>) {
         let unmapping = Arc::new(self.unmappings.begin().await);
-        let fills = self.with_paged_file(ino, |file| file.last_page.fills);
+        let start = self.with_last_page(ino, |page| page.begin_drop());
         let dropped = range.clone();
         // The closure owns the unmapping, because the kernel goes on even if the caller stops waiting.
         let invalidate = move |to: &fuse::Notifier| (&unmapping, to.invalidate_pages(ino, range.clone())).1;
         self.notify_blocking(invalidate).await;
-        if let Some(fills) = fills {
-            self.with_paged_file(ino, |file| file.last_page.note_drop(&dropped, fills));
+        if let Some(start) = start {
+            self.with_last_page(ino, |page| page.note_drop(&dropped, start));
         }
         if self.state().may_have_written_back(ino) && !has_canary!(LeavesQueuedWriteBacks) {
             self.await_write_backs(ino).await;
@@ -83,16 +84,14 @@ impl KernelCache {
     }
 
     pub(super) async fn raise_size(&self, ino: u64, size: u64) {
-        let tail = self.suspect_growth(ino, size);
+        self.suspect_growth(ino, size);
         self.outwait_readers(ino, size).await;
         self.state().inodes.note_growth(ino, size);
         if let Some(size) = NonZeroU64::new(size) {
             self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
         }
         self.with_paged_file(ino, |file| file.grows_to(size).then(|| file.note_size(size)));
-        if let Some(tail) = tail {
-            Box::pin(self.drop_tail(ino, tail)).await;
-        }
+        self.drop_suspects(ino, size).await;
     }
 
     /// Has the kernel write back one file's pages, if a mapping may have changed some.

@@ -99,10 +99,7 @@ impl RequestTask {
             cache.kernel.prepare_growth(&attr).await;
         }
         if set.size.is_some() {
-            self.requester().with_paged_file(|file| {
-                file.note_size(attr.size);
-                file.note_padding(attr.size);
-            });
+            self.requester().with_paged_file(|file| file.note_truncation(attr.size));
             self.mount.announcements.outdate(attr.ino);
             // No close follows truncate(2). It cannot wait for the readers: they may need the write-back of this node's
             // pages, which the kernel suspends until the reply.

@@ -124,6 +124,9 @@ impl RequestTask {
         let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset.saturating_add(length)));
+        if allocated.is_ok() && mode.cast_signed() & libc::FALLOC_FL_KEEP_SIZE == 0 {
+            self.requester().with_paged_file(|file| file.note_allocation(offset.saturating_add(length)));
+        }
         allocated
     }
 

@@ -35,7 +35,7 @@ impl RequestTask {
         handle: u64,
         offset: u64,
         data: &Bytes,
-        suspects: &[SuspectBytes],
+        suspects: &SuspectBytes,
     ) -> Result<(), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let need = LockDemand { is_urgent: true, ..LockDemand::new(now().steady, ino, IoAccessMode::Write) };
@@ -56,7 +56,7 @@ impl RequestTask {
             }
             charge => charge?,
         };
-        match suspects {
+        match suspects.ranges[..] {
             _ if was_executed => {}
             // The kernel may take a short write for a whole one.
             [] => {
@@ -75,21 +75,21 @@ impl RequestTask {
         handle: u64,
         offset: u64,
         data: &Bytes,
-        suspects: &[SuspectBytes],
+        suspects: &SuspectBytes,
     ) -> Result<(), Error> {
         let (client, ino, range) = (self.client(), self.header.nodeid, offset..offset + data.len() as u64);
         self.before_write(handle, range.clone()).await?;
         client.drain(ino).await;
         let mut parts = RangeSet::from_iter([range]);
         let mut may_be_lost = false;
-        for SuspectBytes { range: suspect, is_exposed } in suspects {
+        for suspect in &suspects.ranges {
             let stored =
                 client.read_pooled(ino, suspect.start, (suspect.end - suspect.start) as u32).await?.concat();
             for (at, old) in suspect.clone().zip(stored) {
                 let new = data[(at - offset) as usize];
                 if [0, old].contains(&new) {
                     parts.remove(at..at + 1);
-                    may_be_lost |= *is_exposed && new != old;
+                    may_be_lost |= at < suspects.known_size && new != old;
                 }
             }
         }

@@ -8,7 +8,7 @@
 //! outside that step. It grows by a write or a notification, which zero nothing.
 
 use super::KernelCache;
-use super::tails::{LastPage, SuspectTail};
+use super::last_page::LastPage;
 use crate::host;
 use crate::model::Attr;
 use base::status::StatusFile;
@@ -64,12 +64,22 @@ impl PagedFile {
         let is_short = end < range.end;
         if is_short {
             self.note_padding(end);
+            self.last_page.note_end(end);
         }
         self.last_page.note_fill(range, if is_short { end } else { self.bound });
     }
 
-    pub(super) fn suspect_growth(&mut self, size: u64) -> Option<SuspectTail> {
-        (self.bound < size).then(|| self.last_page.suspect(self.bound)).flatten()
+    /// To be called before the reply to an allocation that gives the file at least this size.
+    pub fn note_allocation(&mut self, size: u64) {
+        self.note_write(size, true);
+        self.last_page.note_resized(size);
+    }
+
+    /// To be called before the reply to a truncation.
+    pub fn note_truncation(&mut self, size: u64) {
+        self.note_size(size);
+        self.note_padding(size);
+        self.last_page.note_truncation(size);
     }
 
     /// The kernel has this size, or ignores all replies until it has.
@@ -108,7 +118,10 @@ impl KernelCache {
             Operation::Fallocate { offset, length, mode, .. }
                 if mode.cast_signed() & libc::FALLOC_FL_KEEP_SIZE == 0 =>
             {
-                self.with_paged_file(ino, |file| file.note_write(offset.saturating_add(length), true));
+                self.with_last_page(ino, |page| page.expect_zeros_until(offset.saturating_add(length)));
+            }
+            Operation::SetAttr(fuse::SetAttr { size: Some(size), .. }) => {
+                self.with_last_page(ino, |page| page.expect_zeros_until(size));
             }
             _ => {}
         }
@@ -150,7 +163,9 @@ impl KernelCache {
     pub async fn prepare_growth(&self, attr: &Attr) {
         let plan = self.with_paged_file(attr.ino, |file| {
             file.permissions = file.permissions.filter(|known| *known == Permissions::of(attr));
-            file.grows_to(attr.size).then_some((file.bound..attr.size, file.permissions.is_some()))
+            let is_suspect = !file.last_page.suspects_in(&(0..attr.size)).is_empty();
+            (is_suspect || file.grows_to(attr.size))
+                .then_some((file.bound..attr.size, file.permissions.is_some()))
         });
         let Some((added, may_ignore_reply)) = plan.flatten() else { return };
         // A direct write on this node shows in the size before it has dropped its pages.
@@ -161,9 +176,9 @@ impl KernelCache {
             Box::pin(self.raise_size(attr.ino, attr.size)).await;
         } else {
             self.outwait_readers(attr.ino, attr.size).await;
-            if let Some(tail) = self.note_write(attr.ino, attr.size, true) {
-                Box::pin(self.drop_tail(attr.ino, tail)).await;
-            }
+            self.suspect_growth(attr.ino, attr.size);
+            self.with_paged_file(attr.ino, |file| file.note_write(attr.size, true));
+            self.drop_suspects(attr.ino, attr.size).await;
         }
     }
 

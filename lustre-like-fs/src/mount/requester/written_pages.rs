@@ -56,9 +56,12 @@ impl<'a> Requester<'a> {
 
     /// Records that the kernel's size will be at least `end`. True if that took dropping the file's former last page.
     pub async fn note_written_size(&self, cache: &Cache, end: u64, is_paged: bool) -> bool {
-        let Some(tail) = cache.kernel.note_write(self.header.nodeid, end, is_paged) else { return false };
+        let tails = cache.kernel.note_write(self.header.nodeid, end, is_paged);
+        if tails.is_empty() {
+            return false;
+        }
         let _parked = self.pending.park();
-        Box::pin(cache.kernel.outgrow(self.header.nodeid, tail, end, is_paged)).await
+        Box::pin(cache.kernel.outgrow(self.header.nodeid, tails, end, is_paged)).await
     }
 
     /// Invalidates the pages that this write has been copied into. The caller holds no lock.

@@ -152,6 +152,53 @@ fn a_zero_that_is_stored_into_a_new_record_stays_from_the_first_write_back_on() 
     assert_eq!(ran.out, "0\n", "{ran:?}");
 }
 
+/// A file grows in each of four ways, while threads ask for its size and have it written back. Each new record is
+/// stored into, written back and zeroed at once. Prints how many bytes are wrong.
+const ZEROS_BESIDE_OTHER_REQUESTS: &str = r#"
+import ctypes, mmap, os, threading
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+start = mmap.PAGESIZE + 100
+with open("/ssi/mixed", "wb") as new:
+    new.write(b"x" * start)
+file, appender = os.open("/ssi/mixed", os.O_RDWR), os.open("/ssi/mixed", os.O_WRONLY | os.O_APPEND)
+address = libc.mmap(None, ctypes.c_size_t(1 << 20), 3, mmap.MAP_SHARED, file, ctypes.c_long(0))
+write_back = lambda: libc.sync_file_range(file, ctypes.c_long(0), ctypes.c_long(0), 2)
+done = threading.Event()
+def repeat(work):
+    while not done.wait(0.0001):
+        work()
+dirty = lambda: ctypes.memset(address + end - 1, ord("x"), 1)
+end = start
+dirty()
+works = lambda: (dirty(), write_back()), lambda: os.fstat(file)
+threads = [threading.Thread(target=repeat, args=[work]) for work in works]
+[thread.start() for thread in threads]
+ways = [
+    lambda: os.pwrite(file, b"x" * 100, end),
+    lambda: os.write(appender, b"x" * 100),
+    lambda: os.posix_fallocate(file, end, 100),
+    lambda: os.ftruncate(file, end + 100),
+]
+for number in range(400):
+    ways[number % 4]()
+    ctypes.memset(address + end, ord("x"), 100)
+    write_back()
+    ctypes.memset(address + end, 0, 1)
+    end += 100
+done.set()
+[thread.join() for thread in threads]
+os.fsync(file)
+wanted = b"x" * start + (b"\0" + b"x" * 99) * 400
+print(sum(a != b for a, b in zip(os.pread(file, 1 << 20, 0), wanted, strict=True)))
+"#;
+
+#[test]
+fn a_zero_stays_however_its_file_has_grown_beside_requests_for_the_size() {
+    let ran = cluster!(2).on(1, &["python3", "-c", ZEROS_BESIDE_OTHER_REQUESTS]);
+    assert_eq!(ran.out, "0\n", "{ran:?}");
+}
+
 #[test]
 fn a_node_that_keeps_dirtying_pages_gives_the_file_up() {
     let cluster = cluster!(2);

@@ -1,0 +1,259 @@
+//! Which of a file's bytes the kernel may have zeroed in its pages; see [`super::tails`]. Pure.
+//!
+//! Invariant: a byte that is added to a valid page is suspect until the page has been dropped or filled with the
+//! kernel's size beyond that byte. Any request's drop or fill counts, so none leaves a suspicion behind for another.
+
+use crate::host::page_bytes;
+use rangemap::RangeSet;
+use std::ops::Range;
+
+/// The bytes from a size to the end of its page.
+fn tail_after(size: u64) -> Range<u64> {
+    size..size.next_multiple_of(page_bytes())
+}
+
+fn overlap(a: &Range<u64>, b: &Range<u64>) -> Range<u64> {
+    a.start.max(b.start)..a.end.min(b.end)
+}
+
+fn pages_of(range: &Range<u64>) -> Range<u64> {
+    let end = range.end.checked_next_multiple_of(page_bytes()).unwrap_or(u64::MAX);
+    range.start / page_bytes() * page_bytes()..end
+}
+
+/// The bytes of a write-back whose zeros must not be stored.
+#[derive(Debug, Default, PartialEq)]
+pub struct SuspectBytes {
+    pub ranges: Vec<Range<u64>>,
+    /// Programs know that the file has this size, so a zero below it may as well be theirs.
+    pub known_size: u64,
+}
+
+/// What was known when an invalidation began.
+#[derive(Clone, Copy)]
+pub(super) struct DropStart {
+    fills: u64,
+    raised: u64,
+}
+
+#[derive(Default)]
+pub struct LastPage {
+    pub(super) is_stored_into: bool,
+    /// The file ended here in a page that the kernel may have. In doubt, this stays.
+    valid_until: Option<u64>,
+    /// Of the last page.
+    fills: u64,
+    /// No range spans two pages.
+    suspects: RangeSet<u64>,
+    /// Beyond this, the file has grown only by zeros.
+    data_end: u64,
+    /// The size that a truncation or an allocation on this node is asking for.
+    resized_to: Option<u64>,
+    /// The kernel's size is at least this, or is about to be.
+    raised: u64,
+    /// The largest size that a reply has shown to programs.
+    told: u64,
+}
+
+impl LastPage {
+    /// Records that the file has data up to `size`, where the kernel's size is at most `bound`.
+    pub(super) fn note_data(&mut self, bound: u64, size: u64) {
+        self.data_end = self.data_end.max(size);
+        self.suspect(bound.max(self.told));
+    }
+
+    /// Other requests may find this size before the reply to the one that makes it.
+    pub(super) fn expect_zeros_until(&mut self, size: u64) {
+        self.resized_to = Some(size);
+    }
+
+    /// As [`LastPage::note_data`], for a size that a request has found.
+    pub(super) fn note_found(&mut self, bound: u64, size: u64) {
+        if bound < size && self.resized_to != Some(size) {
+            self.note_data(bound, size);
+        }
+    }
+
+    fn suspect(&mut self, from: u64) -> Option<Range<u64>> {
+        let bytes = overlap(&tail_after(from), &(0..self.data_end));
+        (self.is_stored_into && !bytes.is_empty()).then(|| {
+            self.suspects.insert(bytes.clone());
+            bytes
+        })
+    }
+
+    pub(super) fn suspects_in(&self, range: &Range<u64>) -> Vec<Range<u64>> {
+        self.suspects.overlapping(range).map(|bytes| overlap(bytes, range)).collect()
+    }
+
+    fn clear(&mut self, range: Range<u64>) {
+        if !range.is_empty() {
+            self.suspects.remove(range);
+        }
+    }
+
+    pub(super) fn note_raised(&mut self, size: u64) {
+        self.raised = self.raised.max(size);
+    }
+
+    /// To be called before a reply that shows this size. If the kernel takes it late, a write-back reveals that.
+    pub(super) fn note_told(&mut self, size: u64) {
+        self.told = self.told.max(size);
+        self.note_raised(size);
+    }
+
+    /// The file has no more than `size` bytes.
+    pub(super) fn note_end(&mut self, size: u64) {
+        (self.raised, self.told) = (self.raised.min(size), self.told.min(size));
+        self.data_end = self.data_end.min(size);
+    }
+
+    /// To be called before the reply to a truncation or an allocation.
+    pub(super) fn note_resized(&mut self, size: u64) {
+        self.note_told(size);
+        self.resized_to = None;
+    }
+
+    pub(super) fn note_truncation(&mut self, size: u64) {
+        self.note_end(size);
+        self.note_resized(size);
+        self.clear(size..u64::MAX);
+    }
+
+    /// The kernel has locked the pages of `range`, which have no valid data. It may take the file to end at `size`.
+    pub(super) fn note_fill(&mut self, range: &Range<u64>, size: u64) {
+        if !overlap(range, &tail_after(size)).is_empty() {
+            (self.valid_until, self.fills) = (Some(size), self.fills + 1);
+        }
+        self.clear(range.start..range.end.min(self.raised));
+    }
+
+    fn may_be_valid(&self, range: &Range<u64>) -> bool {
+        self.valid_until.is_some_and(|size| pages_of(range).contains(&size))
+    }
+
+    /// Whether the page of `tail` has to be dropped. If not, the bytes that are still new are no longer suspect.
+    pub(super) fn needs_drop(&mut self, tail: &Range<u64>) -> bool {
+        let may_be_valid = self.may_be_valid(tail);
+        if !may_be_valid {
+            self.clear(tail.start.max(self.told)..tail.end);
+        }
+        may_be_valid
+    }
+
+    /// An invalidation of the last page is still waiting, so no further one need be begun.
+    pub(super) fn note_slow_drop(&mut self) {
+        self.valid_until = None;
+    }
+
+    pub(super) fn begin_drop(&self) -> DropStart {
+        DropStart { fills: self.fills, raised: self.raised }
+    }
+
+    /// After an invalidation of `range`.
+    pub(super) fn note_drop(&mut self, range: &Range<u64>, start: DropStart) {
+        // A page that has been filled meanwhile may be a later one, and its fill has cleared what it could.
+        if start.fills == self.fills && self.may_be_valid(range) {
+            self.valid_until = None;
+        } else if self.may_be_valid(range) {
+            return;
+        }
+        self.clear(overlap(&pages_of(range), &(0..start.raised.min(self.raised))));
+    }
+
+    /// Returns the suspect parts of `range`, and bytes that the write-back has zeroed although programs know them.
+    pub(super) fn note_write_back(&mut self, range: &Range<u64>) -> (SuspectBytes, Option<Range<u64>>) {
+        self.is_stored_into = true;
+        if !tail_after(range.end).is_empty() {
+            self.valid_until = self.valid_until.max(Some(range.end));
+        }
+        let zeroed = self.suspect(range.end).filter(|bytes| bytes.start < self.told);
+        (SuspectBytes { ranges: self.suspects_in(range), known_size: self.told }, zeroed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEW: Range<u64> = 100..200;
+
+    /// A write has added `NEW` to a mapped page, and is not answered yet.
+    fn growing() -> LastPage {
+        let mut page = LastPage::default();
+        page.note_fill(&pages_of(&NEW), 100);
+        assert_eq!(page.note_write_back(&(0..100)), (SuspectBytes::default(), None));
+        page.note_data(100, 200);
+        page
+    }
+
+    fn is_suspect(page: &LastPage) -> bool {
+        page.suspects_in(&(0..u64::MAX)) == [NEW]
+    }
+
+    #[test]
+    fn only_a_drop_that_begins_after_the_raise_clears_new_bytes() {
+        let mut page = growing();
+        let early = page.begin_drop();
+        page.note_raised(200);
+        page.note_drop(&NEW, early);
+        assert!(is_suspect(&page));
+        page.note_drop(&NEW, page.begin_drop());
+        assert!(page.suspects.is_empty());
+    }
+
+    #[test]
+    fn only_a_fill_of_their_page_after_the_raise_does_so_too() {
+        let mut page = growing();
+        page.note_fill(&pages_of(&NEW), 200);
+        page.note_raised(200);
+        page.note_fill(&(page_bytes()..2 * page_bytes()), 200);
+        assert!(is_suspect(&page));
+        page.note_fill(&pages_of(&NEW), 200);
+        assert!(page.suspects.is_empty());
+    }
+
+    #[test]
+    fn bytes_stay_suspect_while_their_drop_is_slow_and_further_writes_go_on() {
+        let mut page = growing();
+        assert!(page.needs_drop(&NEW));
+        page.note_slow_drop();
+        page.note_told(200);
+        page.note_data(200, 300);
+        assert!(!page.needs_drop(&(100..300)));
+        page.note_told(300);
+        assert_eq!(page.note_write_back(&(0..300)).0, SuspectBytes { ranges: vec![NEW], known_size: 300 });
+    }
+
+    #[test]
+    fn a_write_back_that_ends_before_known_data_makes_that_suspect() {
+        let mut page = LastPage::default();
+        page.note_data(100, 200);
+        page.note_told(200);
+        assert_eq!(page.note_write_back(&(0..100)).1, Some(NEW));
+        assert!(is_suspect(&page) && page.needs_drop(&NEW));
+    }
+
+    #[test]
+    fn bytes_that_programs_know_do_not_become_new_again() {
+        let mut page = growing();
+        page.note_told(200);
+        page.note_drop(&NEW, page.begin_drop());
+        page.note_data(100, 200);
+        assert!(page.suspects.is_empty());
+        page.note_end(100);
+        page.note_data(100, 200);
+        assert!(is_suspect(&page));
+    }
+
+    #[test]
+    fn growth_by_zeros_is_not_suspect() {
+        let mut page = growing();
+        page.note_truncation(100);
+        page.expect_zeros_until(300);
+        page.note_found(100, 300);
+        page.note_truncation(300);
+        assert_eq!(page.note_write_back(&(0..100)).1, None);
+        assert!(page.suspects.is_empty());
+    }
+}
