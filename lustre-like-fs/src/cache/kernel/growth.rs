@@ -161,25 +161,29 @@ impl KernelCache {
 
     /// To be called before a reply with these attributes.
     pub async fn prepare_growth(&self, attr: &Attr) {
+        let is_suspect = |file: &mut PagedFile| !file.last_page.suspects_in(&(0..attr.size)).is_empty();
         let plan = self.with_paged_file(attr.ino, |file| {
             file.permissions = file.permissions.filter(|known| *known == Permissions::of(attr));
-            let is_suspect = !file.last_page.suspects_in(&(0..attr.size)).is_empty();
-            (is_suspect || file.grows_to(attr.size))
+            (is_suspect(file) || file.grows_to(attr.size))
                 .then_some((file.bound..attr.size, file.permissions.is_some()))
         });
         let Some((added, may_ignore_reply)) = plan.flatten() else { return };
         // A direct write on this node shows in the size before it has dropped its pages.
-        if !added.is_empty() && self.state().has_pages(attr.ino, &added) {
+        let has_pages = || !added.is_empty() && self.state().has_pages(attr.ino, &added);
+        if !may_ignore_reply {
+            self.outwait_readers(attr.ino, attr.size).await;
+            // After an invalidation the kernel ignores the reply, which therefore cannot raise the size.
+            if !has_pages() && self.with_paged_file(attr.ino, is_suspect) != Some(true) {
+                self.with_last_page(attr.ino, |page| page.note_told(attr.size));
+                self.suspect_growth(attr.ino, attr.size);
+                self.with_paged_file(attr.ino, |file| file.note_write(attr.size, true));
+                return;
+            }
+        }
+        if has_pages() {
             Box::pin(self.invalidate_pages(attr.ino, added.clone())).await;
         }
-        if may_ignore_reply {
-            Box::pin(self.raise_size(attr.ino, attr.size)).await;
-        } else {
-            self.outwait_readers(attr.ino, attr.size).await;
-            self.suspect_growth(attr.ino, attr.size);
-            self.with_paged_file(attr.ino, |file| file.note_write(attr.size, true));
-            self.drop_suspects(attr.ino, attr.size).await;
-        }
+        Box::pin(self.raise_size(attr.ino, attr.size)).await;
     }
 
     /// Returns when no known reader holds a dropped page with padding below `size`. It waits for no sleeping thread.

@@ -200,6 +200,17 @@ fn a_zero_stays_however_its_file_has_grown_beside_requests_for_the_size() {
 }
 
 #[test]
+fn a_mapping_reaches_the_size_that_fstat_shows_after_a_change_of_mode() {
+    let cluster = cluster!(2);
+    let [mut here, mut there] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    here.eval("os.write(f, b'x' * 100), (first := mmap.mmap(f, 0)).write(b'a')");
+    for size in [100_000, 200_000, 300_000] {
+        there.eval(&format!("os.fchmod(f, 0o600 + {size} // 100000), os.pwrite(f, b'z', {size} - 1)"));
+        assert_eq!(here.eval("len(m := mmap.mmap(f, 0)), m[-1], m.write(b'a')"), format!("({size}, 122, 1)"));
+    }
+}
+
+#[test]
 fn a_node_that_keeps_dirtying_pages_gives_the_file_up() {
     let cluster = cluster!(2);
     cluster.ok(1, "truncate -s 4M /ssi/f");
