@@ -23,9 +23,9 @@ impl RequestTask {
         let suspects =
             client.cache().map(|cache| cache.kernel.note_write_back(ino, &range)).unwrap_or_default();
         let _stuck = client.stuck(ino);
-        self.store_pages(handle, offset, &data, &suspects)
-            .await
-            .inspect_err(|error| self.requester().record_lost_pages(error))?;
+        let stored = self.store_pages(handle, offset, &data, &suspects).await;
+        client.cache().inspect(|cache| cache.kernel.end_write_back(ino, &suspects));
+        stored.inspect_err(|error| self.requester().record_lost_pages(error))?;
         Ok(Box::new(move |reply| reply.written(length)))
     }
 

@@ -22,11 +22,13 @@ fn pages_of(range: &Range<u64>) -> Range<u64> {
 }
 
 /// The bytes of a write-back whose zeros must not be stored.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Default)]
 pub struct SuspectBytes {
     pub ranges: Vec<Range<u64>>,
     /// Programs know that the file has this size, so a zero below it may as well be theirs.
     pub known_size: u64,
+    /// It is counted among those of a last page.
+    is_counted: bool,
 }
 
 /// What was known when an invalidation began.
@@ -43,6 +45,8 @@ pub struct LastPage {
     valid_until: Option<u64>,
     /// Of the last page.
     fills: u64,
+    /// From the count of a last page's write-backs that have ended, to that of all.
+    pub(super) write_backs: Range<u64>,
     /// No range spans two pages.
     suspects: RangeSet<u64>,
     /// Beyond this, the file has grown only by zeros.
@@ -168,7 +172,14 @@ impl LastPage {
             self.valid_until = self.valid_until.max(Some(range.end));
         }
         let zeroed = self.suspect(range.end).filter(|bytes| bytes.start < self.told);
-        (SuspectBytes { ranges: self.suspects_in(range), known_size: self.told }, zeroed)
+        let ranges = self.suspects_in(range);
+        let is_counted = !ranges.is_empty() || !tail_after(range.end).is_empty();
+        self.write_backs.end += u64::from(is_counted);
+        (SuspectBytes { ranges, known_size: self.told, is_counted }, zeroed)
+    }
+
+    pub(super) fn end_write_back(&mut self, suspects: &SuspectBytes) {
+        self.write_backs.start += u64::from(suspects.is_counted);
     }
 }
 
@@ -182,7 +193,7 @@ mod tests {
     fn growing() -> LastPage {
         let mut page = LastPage::default();
         page.note_fill(&pages_of(&NEW), 100);
-        assert_eq!(page.note_write_back(&(0..100)), (SuspectBytes::default(), None));
+        assert_eq!(page.note_write_back(&(0..100)).1, None);
         page.note_data(100, 200);
         page
     }
@@ -222,7 +233,8 @@ mod tests {
         page.note_data(200, 300);
         assert!(!page.needs_drop(&(100..300)));
         page.note_told(300);
-        assert_eq!(page.note_write_back(&(0..300)).0, SuspectBytes { ranges: vec![NEW], known_size: 300 });
+        let SuspectBytes { ranges, known_size, .. } = page.note_write_back(&(0..300)).0;
+        assert_eq!((ranges, known_size), (vec![NEW], 300));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use super::last_page::{LastPage, SuspectBytes};
 use super::locked_pages::INVALIDATION_WAIT;
 use crate::host::page_bytes;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::timeout;
 
@@ -94,11 +95,19 @@ impl KernelCache {
         if self.with_last_page(ino, |page| page.needs_drop(&tail)) != Some(true) {
             return false;
         }
-        let is_dropped = timeout(INVALIDATION_WAIT, self.spawn_drop(ino, tail)).await.is_ok();
-        if !is_dropped {
-            self.with_last_page(ino, LastPage::note_slow_drop);
+        let mut dropped = pin!(self.spawn_drop(ino, tail));
+        let write_backs = || self.with_last_page(ino, |page| page.write_backs.clone()).unwrap_or_default();
+        loop {
+            let ended = write_backs().start;
+            if timeout(INVALIDATION_WAIT, dropped.as_mut()).await.is_ok() {
+                return true;
+            }
+            // A locked page has no write-back, and any other waits for its own, however slow the stores are.
+            if write_backs().end == ended {
+                self.with_last_page(ino, LastPage::note_slow_drop);
+                return false;
+            }
         }
-        is_dropped
     }
 
     fn spawn_drop(self: &Arc<Self>, ino: u64, tail: Range<u64>) -> impl Future + use<> {
@@ -132,5 +141,10 @@ impl KernelCache {
             self.with_last_page(ino, |page| page.note_write_back(range)).unwrap_or_default();
         zeroed.into_iter().for_each(|tail| drop(self.spawn_drop(ino, tail)));
         suspects
+    }
+
+    /// To be called before the reply to that write-back.
+    pub fn end_write_back(&self, ino: u64, suspects: &SuspectBytes) {
+        self.with_last_page(ino, |page| page.end_write_back(suspects));
     }
 }
