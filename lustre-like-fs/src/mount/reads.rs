@@ -36,6 +36,9 @@ impl RequestTask {
         }
         let mut correction = SizeCorrection::default();
         let (mut lock, mut pieces, fill) = loop {
+            let cache = self.client().cache().filter(|_| paged);
+            let known_size =
+                cache.and_then(|cache| cache.kernel.with_paged_file(ino, |file| file.known_size()));
             let (lock, pieces, fill) = self.read_locked(handle, offset, size, flags, paged).await?;
             let length: usize = pieces.iter().map(Bytes::len).sum();
             if paged && length < size as usize {
@@ -52,7 +55,7 @@ impl RequestTask {
                     continue;
                 }
                 if handle & WRITING_HANDLE != 0
-                    && let Some(cache) = self.client().cache()
+                    && let Some(cache) = cache
                     && !cache.kernel.is_stored_into(ino)
                     && Box::pin(self.requester().fills_mapping()).await
                 {
@@ -60,7 +63,8 @@ impl RequestTask {
                 }
             }
             if paged {
-                self.requester().with_paged_file(|file| file.note_fill(&range, offset + length as u64));
+                let (end, known_size) = (offset + length as u64, known_size.unwrap_or(0));
+                self.requester().with_paged_file(|file| file.note_fill(&range, end, known_size));
             }
             if !is_writable {
                 break (lock, pieces, fill);

@@ -59,14 +59,22 @@ impl PagedFile {
         }
     }
 
-    /// To be called before the reply to a fill of `range`, whose data reaches to `end`.
-    pub fn note_fill(&mut self, range: &Range<u64>, end: u64) {
+    /// To be called before the reply to a fill of `range`, whose data reaches to `end`. `known_size` is from before its
+    /// read, because a file that has grown meanwhile must not pass for one that has shrunk.
+    pub fn note_fill(&mut self, range: &Range<u64>, end: u64, known_size: u64) {
         let is_short = end < range.end;
         if is_short {
             self.note_padding(end);
-            self.last_page.note_end(end);
+            if end < known_size {
+                self.last_page.note_end(end);
+            }
         }
         self.last_page.note_fill(range, if is_short { end } else { self.bound });
+    }
+
+    /// The largest size that a reply has shown to programs.
+    pub fn known_size(&self) -> u64 {
+        self.last_page.told
     }
 
     /// To be called before the reply to an allocation that gives the file at least this size.
@@ -237,5 +245,29 @@ async fn outwait(threads: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
         }
         pause += POLL_PAUSE;
         host::sleep_exactly_until(host::steady_now() + pause).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fill_that_has_read_after_a_growth_takes_it_back() {
+        let mut file = PagedFile {
+            readers: BTreeMap::new(),
+            paddings: 0..0,
+            bound: 0,
+            is_pending: false,
+            permissions: None,
+            last_page: LastPage::default(),
+        };
+        file.note_allocation(100);
+        let before = file.known_size();
+        file.note_allocation(200);
+        file.note_fill(&(0..host::page_bytes()), 100, before);
+        assert_eq!(file.known_size(), 200);
+        file.note_fill(&(0..host::page_bytes()), 100, file.known_size());
+        assert_eq!(file.known_size(), 100);
     }
 }

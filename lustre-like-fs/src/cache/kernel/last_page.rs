@@ -56,7 +56,7 @@ pub struct LastPage {
     /// The kernel's size is at least this, or is about to be.
     raised: u64,
     /// The largest size that a reply has shown to programs.
-    told: u64,
+    pub(super) told: u64,
 }
 
 impl LastPage {
