@@ -53,6 +53,8 @@ fn a_job_outlives_a_node_with_its_files() {
 fn a_job_outlives_a_node_that_dies_before_it_has_started_its_ranks() {
     let cluster = cluster!(3, "--failure-timeout=20s");
     prepare(&cluster);
+    // The supervisor would replace the stopped daemon, whose successor could start the ranks.
+    let _unkept = cluster.unkept(3);
     ssi_tests::faults::signal(&cluster.process(3, "ssid"), rustix::process::Signal::STOP);
     let job = begin(&cluster, 1, "launch -H node2,node3 --ppn 1 || fail $?");
     play(&cluster, 1, "await '[ -n \"$(launch_id)\" ]'");
