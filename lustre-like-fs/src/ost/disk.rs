@@ -4,7 +4,7 @@ use super::ObjectError;
 use super::direct;
 use super::ring::Ring;
 use super::volume::SharedFile;
-use super::watchdog::{SyscallKind, Watchdog};
+use super::watchdog::{DiskFailure, SyscallKind, Watchdog};
 use crate::model::{BLOCK, Error};
 use crate::peers::Buffer;
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use std::io::IoSliceMut;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -67,6 +68,16 @@ impl DiskIo {
             IoBackend::Threads => "threads",
             _ => "memory",
         }
+    }
+
+    /// As [`Watchdog::trouble`]. Memory never counts as hung: a long call there only waits for a processor.
+    pub async fn trouble(
+        &self,
+        limit: impl Fn() -> Duration,
+        completed_writes: impl Fn() -> Option<u64>,
+    ) -> DiskFailure {
+        let limit = || if matches!(self.engine, IoBackend::Memory) { Duration::MAX } else { limit() };
+        self.watchdog.trouble(limit, completed_writes).await
     }
 
     /// Runs blocking system calls.
@@ -230,4 +241,20 @@ pub async fn in_groups<'a, T, F: Future>(items: &'a [T], work: impl Fn(&'a T) ->
 fn read_cached(file: &SharedFile, offset: u64, buffer: &mut [u8]) -> usize {
     let read = |fd| preadv2(fd, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT);
     file.descriptor().map(read).and_then(Result::ok).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_call_counts_as_hung_on_a_disk_but_not_in_memory() {
+        let limit = Duration::from_secs(10);
+        let [disk, memory] = [IoBackend::Threads, IoBackend::Memory].map(DiskIo::new);
+        let _calls = [&disk, &memory].map(|io| io.watchdog.begin(SyscallKind::Long));
+        assert_eq!(disk.trouble(|| limit, || None).await, DiskFailure::Hung(11));
+        assert!(tokio::time::timeout(limit * 100, memory.trouble(|| limit, || None)).await.is_err());
+        memory.watchdog.fail(Errno::NOENT);
+        assert_eq!(memory.trouble(|| limit, || None).await, DiskFailure::Failed(Errno::NOENT));
+    }
 }

@@ -119,7 +119,7 @@ impl ObjectServer {
 
     async fn watch(&self, store: Option<&Store>) -> DiskFailure {
         let Some(store) = store else { return pending().await };
-        store.disk.watchdog.trouble(|| self.peers.hang_limit(), || store.volume.completed_writes()).await
+        store.disk.trouble(|| self.peers.hang_limit(), || store.volume.completed_writes()).await
     }
 
     /// Serves until the metadata server wants the store to register again.

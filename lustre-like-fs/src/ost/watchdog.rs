@@ -114,7 +114,7 @@ impl Watchdog {
                 calls.last_progress = calls.tick;
             }
             if oldest.min(calls.tick - calls.last_progress) > limit
-                || oldest_transfer > limit * OVERDUE_FACTOR
+                || oldest_transfer > limit.saturating_mul(OVERDUE_FACTOR)
             {
                 return DiskFailure::Hung(oldest);
             }
