@@ -51,6 +51,8 @@ impl RequestTask {
                     SizeCorrection::oversized_descriptor(self.requester(), offset + length as u64).await
                 {
                     drop((lock, pieces));
+                    self.requester()
+                        .with_paged_file(|file| file.note_waiting_fill(offset..offset + length as u64));
                     Box::pin(correction.correct_size(self.requester(), descriptor)).await?;
                     continue;
                 }

@@ -15,6 +15,8 @@ use tokio::task::JoinHandle;
 /// A fill fails after so many attempts, with pauses of half a minute in all. The kernel stores no size while a paged
 /// write extends the file, and that write may be waiting for the page.
 const ATTEMPTS_MAX: u64 = 250;
+/// A child can wait for the fill's own page, if the file has grown again. Another is started after so many attempts.
+const ATTEMPTS_PER_CHILD: u64 = 16;
 
 /// One fill's attempts to have the size lowered.
 #[derive(Default)]
@@ -56,7 +58,9 @@ impl SizeCorrection {
             );
             return Err(Errno::STALE.into());
         }
-        if self.child.as_ref().is_none_or(JoinHandle::is_finished) {
+        if self.child.as_ref().is_none_or(JoinHandle::is_finished)
+            || self.attempts.is_multiple_of(ATTEMPTS_PER_CHILD)
+        {
             from.client
                 .cache()
                 .inspect(|cache| _ = cache.notifier().invalidate_attributes(from.header.nodeid));

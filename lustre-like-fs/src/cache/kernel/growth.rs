@@ -70,6 +70,12 @@ impl PagedFile {
             }
         }
         self.last_page.note_fill(range, if is_short { end } else { self.bound });
+        self.last_page.note_filled_data(self.bound, &(range.start..end));
+    }
+
+    /// A fill keeps the pages of `range` locked until a `stat` has lowered the size, so that must not wait for them.
+    pub fn note_waiting_fill(&mut self, range: Range<u64>) {
+        self.last_page.clear(range);
     }
 
     /// The largest size that a reply has shown to programs.

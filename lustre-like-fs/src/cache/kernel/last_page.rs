@@ -90,7 +90,7 @@ impl LastPage {
         self.suspects.overlapping(range).map(|bytes| overlap(bytes, range)).collect()
     }
 
-    fn clear(&mut self, range: Range<u64>) {
+    pub(super) fn clear(&mut self, range: Range<u64>) {
         if !range.is_empty() {
             self.suspects.remove(range);
         }
@@ -130,6 +130,19 @@ impl LastPage {
             (self.valid_until, self.fills) = (Some(size), self.fills + 1);
         }
         self.clear(range.start..range.end.min(self.raised));
+    }
+
+    /// The part of `range` in the kernel's last page and beyond its size, which is at most `bound`.
+    pub(super) fn beyond_size(&self, bound: u64, range: &Range<u64>) -> Range<u64> {
+        overlap(&tail_after(bound.max(self.told)), range)
+    }
+
+    /// A fill can bring data that another node has added. A write-back or an extension of the file zeroes it.
+    pub(super) fn note_filled_data(&mut self, bound: u64, data: &Range<u64>) {
+        let bytes = self.beyond_size(bound, data);
+        if !bytes.is_empty() {
+            self.suspects.insert(bytes);
+        }
     }
 
     fn may_be_valid(&self, range: &Range<u64>) -> bool {
@@ -255,6 +268,16 @@ mod tests {
         assert!(page.suspects.is_empty());
         page.note_end(100);
         page.note_data(100, 200);
+        assert!(is_suspect(&page));
+    }
+
+    #[test]
+    fn data_that_a_fill_brings_beyond_the_size_is_suspect() {
+        let mut page = LastPage::default();
+        page.note_filled_data(100, &(0..100));
+        page.note_filled_data(page_bytes() + 100, &(0..page_bytes()));
+        assert!(page.suspects.is_empty());
+        page.note_filled_data(100, &(0..200));
         assert!(is_suspect(&page));
     }
 
