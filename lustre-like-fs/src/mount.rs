@@ -367,7 +367,8 @@ enum Ending {
 }
 
 /// The result of an operation: a function that sends the reply, or an error.
-type ReplyResult = Result<Box<dyn FnOnce(Reply) + Send>, Error>;
+type ReplyResult = Result<Answer, Error>;
+type Answer = Box<dyn FnOnce(Reply) + Send>;
 
 impl RequestTask {
     fn client(&self) -> &Client {

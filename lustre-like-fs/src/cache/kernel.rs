@@ -1,6 +1,7 @@
 //! Drops and writes back what the kernel has cached. It calls no server, so a revocation can always wait for it.
 
 pub mod growth;
+pub mod imposed_sizes;
 pub mod last_page;
 mod locked_pages;
 pub mod queued_pages;
@@ -28,13 +29,22 @@ pub struct KernelCache {
     background: queued_pages::BackgroundRequests,
     locked_pages: locked_pages::LockedPages,
     paged_files: Mutex<HashMap<u64, growth::PagedFile>>,
+    size_turns: crate::host::FileMutex,
     pub unmappings: unmappings::Unmappings,
 }
 
 impl KernelCache {
     pub(super) fn new(state: Arc<Mutex<CacheState>>, notifier: fuse::Notifier) -> Arc<KernelCache> {
-        let (background, locked_pages, paged_files, unmappings) = Default::default();
-        Arc::new(KernelCache { state, notifier, background, locked_pages, paged_files, unmappings })
+        let (background, locked_pages, paged_files, size_turns, unmappings) = Default::default();
+        Arc::new(KernelCache {
+            state,
+            notifier,
+            background,
+            locked_pages,
+            paged_files,
+            size_turns,
+            unmappings,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, CacheState> {
@@ -84,6 +94,7 @@ impl KernelCache {
     }
 
     pub(super) async fn raise_size(&self, ino: u64, size: u64) {
+        self.announce_size(ino, size).await;
         self.suspect_growth(ino, size);
         self.outwait_readers(ino, size).await;
         self.state().inodes.note_growth(ino, size);

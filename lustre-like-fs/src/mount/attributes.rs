@@ -1,7 +1,7 @@
 //! Reading and changing attributes, truncation, and the figures of `df`.
 
 use super::{NANOS, ReplyResult, RequestTask, fuse_attr, processes};
-use crate::cache::now;
+use crate::cache::{HeldSize, now};
 use crate::model::{Attr, BLOCK, DIRECTORY, Error, KIND_MASK, REGULAR};
 use crate::rpc::undo::WriterKind;
 use crate::rpc::{KERNEL_VALID, NamespaceOp, SetTime, Setattr, idempotent};
@@ -16,6 +16,8 @@ impl RequestTask {
         for moved in self.mount.moves.take(self.header.pid, ino) {
             Box::pin(self.mount.moves.complete_move(self.requester(), moved)).await;
         }
+        let expected =
+            client.cache().and_then(|cache| cache.kernel.with_paged_file(ino, |file| file.expected_size()));
         let may_cache = ino != fuse::ROOT_ID || self.mount.knows_root_mode.load(Relaxed);
         let given =
             || client.cache().filter(|_| may_cache)?.state_for_kernel()?.give_attributes(now().steady, ino);
@@ -42,6 +44,7 @@ impl RequestTask {
             return self.attributes(attr, Duration::ZERO);
         }
         if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == REGULAR) {
+            cache.kernel.with_paged_file(ino, |file| file.note_found(expected.unwrap_or(0), attr.size));
             cache.make_up_size(client, &attr).await?;
         }
         let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
@@ -85,21 +88,19 @@ impl RequestTask {
             mtime: set.mtime.map(time),
             resized: false,
         };
-        let attr = match set.size {
+        let watch = self.requester().watch_pages(change.ino, self.mount.reservations.is_mappable(change.ino));
+        let (mut attr, mut held) = match set.size {
             Some(size) => self.unless_busy(|| self.truncate(change.clone(), size)).await?,
             None => match self.change_attributes(change.clone()).await {
                 Err(Error::Errno(Errno::NOENT)) => {
                     self.recall_held().await;
-                    self.change_removed(&change).ok_or(Errno::NOENT)?
+                    (self.change_removed(&change).ok_or(Errno::NOENT)?, None)
                 }
-                changed => changed?,
+                changed => (changed?, None),
             },
         };
-        if let Some(cache) = self.client().cache().filter(|_| set.size.is_none()) {
-            cache.kernel.prepare_growth(&attr).await;
-        }
         if set.size.is_some() {
-            self.requester().with_paged_file(|file| file.note_truncation(attr.size));
+            self.requester().note_truncation(attr.size).await;
             self.mount.announcements.outdate(attr.ino);
             // No close follows truncate(2). It cannot wait for the readers: they may need the write-back of this node's
             // pages, which the kernel suspends until the reply.
@@ -112,8 +113,11 @@ impl RequestTask {
         {
             Box::pin(self.client().announce_privileges(attr.ino)).await?;
         }
+        if let Some(cache) = self.client().cache().filter(|_| set.size.is_none()) {
+            held = cache.kernel.impose_size(&mut attr).await;
+        }
         // Do not let the kernel cache these attributes: older kernels would accept them even after a later invalidation.
-        self.attributes(attr, Duration::ZERO)
+        Ok(self.requester().releasing(attr.ino, held, watch, self.attributes(attr, Duration::ZERO)?))
     }
 
     async fn change_attributes(&self, change: Setattr) -> Result<Attr, Error> {
@@ -141,7 +145,7 @@ impl RequestTask {
         self.client().setattr(self.caller, change, None).await
     }
 
-    async fn truncate(&self, mut change: Setattr, size: u64) -> Result<Attr, Error> {
+    async fn truncate(&self, mut change: Setattr, size: u64) -> Result<(Attr, Option<HeldSize>), Error> {
         let (client, ino) = (self.client(), change.ino);
         let lock = client.io_alone(ino).await.map_err(|error| match error {
             Error::Errno(Errno::STALE) => Errno::NOENT.into(),
@@ -150,10 +154,11 @@ impl RequestTask {
         self.requester().drop_set_group_id(&mut change).await?;
         self.before_truncation(ino, size).await?;
         let attr = client.resize(self.caller, lock.as_ref(), change, size).await?;
+        let Some(cache) = client.cache() else { return Ok((attr, None)) };
         if size == 0 {
-            client.cache().inspect(|cache| cache.state().set_failure(ino, None));
+            cache.state().set_failure(ino, None);
         }
-        Ok(attr)
+        Ok((attr, cache.kernel.hold_size(ino).await))
     }
 
     /// Empties a file that a job's create has found to exist.

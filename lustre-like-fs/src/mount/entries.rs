@@ -45,10 +45,13 @@ impl RequestTask {
         self.limit_caching(entry)
     }
 
-    /// Makes the kernel ignore attributes that would let its size pass a padded page. It then asks for them.
-    pub(super) fn withhold_growth(&self, &EntryOut { nodeid, ref attr, .. }: &EntryOut) {
+    /// Makes the kernel ignore attributes that would change its size of a file with pages. It then asks for them.
+    pub(super) fn withhold_size(&self, &EntryOut { nodeid, ref attr, .. }: &EntryOut) {
         if let Some(cache) = self.client().cache()
-            && cache.kernel.with_paged_file(nodeid, |file| file.grows_to(attr.size)) == Some(true)
+            && cache
+                .kernel
+                .with_paged_file(nodeid, |file| file.grows_to(attr.size) || attr.size < file.expected_size())
+                == Some(true)
         {
             let _ = cache.notifier().invalidate_attributes(nodeid);
         }
@@ -76,7 +79,7 @@ impl RequestTask {
                 found => self.entry(&place, &found?),
             },
         };
-        self.withhold_growth(&entry);
+        self.withhold_size(&entry);
         Ok(Box::new(move |reply| reply.entry(&entry)))
     }
 }

@@ -48,14 +48,22 @@ impl RequestTask {
                 .await
             }
             Operation::Link { existing, new_name } => {
+                let watch =
+                    self.requester().watch_pages(existing, self.mount.reservations.is_mappable(existing));
                 let link = Link { ino: existing, to: Some(self.place(new_name)) };
-                let attr = self.client().entry(once(self.caller, NamespaceOp::Link(link))).await?;
-                if let Some(cache) = self.client().cache() {
-                    cache.kernel.prepare_growth(&attr).await;
-                }
+                let mut attr = self.client().entry(once(self.caller, NamespaceOp::Link(link))).await?;
+                let held = match self.client().cache() {
+                    Some(cache) => cache.kernel.impose_size(&mut attr).await,
+                    None => None,
+                };
                 // Do not let the kernel cache these attributes: it would accept them even after a later invalidation.
                 let entry = self.uncached_entry(&attr);
-                Ok(Box::new(move |reply| reply.entry(&entry)))
+                Ok(self.requester().releasing(
+                    attr.ino,
+                    held,
+                    watch,
+                    Box::new(move |reply| reply.entry(&entry)),
+                ))
             }
             Operation::ReadDir { fh, offset, size } => self.read_directory(fh, offset, size, false).await,
             Operation::ReadDirPlus { fh, offset, size } => self.read_directory(fh, offset, size, true).await,

@@ -106,7 +106,15 @@ impl RequestTask {
             Operation::Fsync { fh, .. } => Box::pin(self.sync(fh)).await?,
             Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
             Operation::Fallocate { fh, offset, length, mode } => {
-                client.making_room(ino, || Box::pin(self.allocate(fh, mode, offset, length))).await?
+                let _watch = self.requester().watch_pages(ino, self.mount.reservations.is_mappable(ino));
+                client.making_room(ino, || Box::pin(self.allocate(fh, mode, offset, length))).await?;
+                if let Some(cache) =
+                    client.cache().filter(|_| mode.cast_signed() & libc::FALLOC_FL_KEEP_SIZE == 0)
+                {
+                    let (size, _parked) = (offset.saturating_add(length), self.pending.park());
+                    cache.kernel.grow_first(ino, size).await;
+                    cache.kernel.with_paged_file(ino, |file| file.note_allocation(size));
+                }
             }
             _ => return unknown(),
         }
@@ -124,9 +132,6 @@ impl RequestTask {
         let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset.saturating_add(length)));
-        if allocated.is_ok() && mode.cast_signed() & libc::FALLOC_FL_KEEP_SIZE == 0 {
-            self.requester().with_paged_file(|file| file.note_allocation(offset.saturating_add(length)));
-        }
         allocated
     }
 

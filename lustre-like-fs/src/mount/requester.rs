@@ -1,5 +1,6 @@
 //! Who has sent a request, and what is done for it without the mount's state: locks, rights, and the kernel's pages.
 
+mod imposed_sizes;
 mod live_files;
 mod ownership;
 mod privileges;
@@ -61,10 +62,13 @@ impl Requester<'_> {
     }
 
     pub fn note_paged_reader(&self, ino: u64, handle: u64) {
-        let directory = |thread| self.processes.procfs().join(format!("{thread}/task/{thread}"));
         self.client
             .cache()
-            .inspect(|cache| cache.kernel.note_paged_reader(ino, handle, self.thread().map(directory)));
+            .inspect(|cache| cache.kernel.note_paged_reader(ino, handle, self.thread_directory()));
+    }
+
+    fn thread_directory(&self) -> Option<std::path::PathBuf> {
+        self.thread().map(|thread| self.processes.procfs().join(format!("{thread}/task/{thread}")))
     }
 
     /// Does nothing unless the request's file is being read through the page cache.

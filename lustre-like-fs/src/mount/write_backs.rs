@@ -20,8 +20,11 @@ impl RequestTask {
         // The last daemon may have filled these pages.
         client.cache().inspect(|cache| cache.kernel.note_paged_reader(ino, handle, None));
         let range = offset..offset + u64::from(length);
-        let suspects =
+        let mut suspects =
             client.cache().map(|cache| cache.kernel.note_write_back(ino, &range)).unwrap_or_default();
+        if let Some(cache) = client.cache() {
+            self.requester().suspect_extension(cache, &range, &mut suspects).await;
+        }
         let _stuck = client.stuck(ino);
         let stored = self.store_pages(handle, offset, &data, &suspects).await;
         client.cache().inspect(|cache| cache.kernel.end_write_back(ino, &suspects));

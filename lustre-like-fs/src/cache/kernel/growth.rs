@@ -8,7 +8,7 @@
 //! outside that step. It grows by a write or a notification, which zero nothing.
 
 use super::KernelCache;
-use super::last_page::LastPage;
+use super::last_page::{Extension, LastPage};
 use crate::host;
 use crate::model::Attr;
 use base::status::StatusFile;
@@ -50,6 +50,9 @@ pub struct PagedFile {
     /// Those that the kernel has. `None` once they have changed, because it then needs a reply that it does not ignore.
     permissions: Option<Permissions>,
     pub(super) last_page: LastPage,
+    /// The largest size that the daemon has begun to give the kernel since the latest `SETATTR` or `LINK` arrived.
+    pub(super) announced: u64,
+    pub extension: Option<Extension>,
 }
 
 impl PagedFile {
@@ -89,11 +92,33 @@ impl PagedFile {
         self.last_page.note_resized(size);
     }
 
-    /// To be called before the reply to a truncation.
-    pub fn note_truncation(&mut self, size: u64) {
+    /// To be called before the reply to a truncation. Returns the bytes that it adds to the kernel's last page.
+    pub fn note_truncation(&mut self, size: u64) -> Range<u64> {
+        let added = self.last_page.beyond_size(self.bound, &(0..size));
         self.note_size(size);
         self.note_padding(size);
         self.last_page.note_truncation(size);
+        added
+    }
+
+    /// To be called before a reply that the kernel stores in any case.
+    pub(super) fn note_imposed(&mut self, attr: &Attr) {
+        self.note_found(self.expected_size(), attr.size);
+        self.permissions = Some(Permissions::of(attr));
+    }
+
+    /// The file has had this size, or the kernel has taken it to.
+    pub fn expected_size(&self) -> u64 {
+        self.bound.max(self.last_page.told)
+    }
+
+    /// Records a size that was fetched after `expected`. A smaller one lowers the kernel's, which then has to grow again.
+    pub fn note_found(&mut self, expected: u64, size: u64) {
+        if size < expected && expected == self.expected_size() {
+            self.note_size(size);
+            self.note_padding(size);
+            self.last_page.note_end(size);
+        }
     }
 
     /// The kernel has this size, or ignores all replies until it has.
@@ -120,6 +145,11 @@ impl PagedFile {
         self.bound
     }
 
+    /// Whether the kernel has to be given this size, or has to drop a page before programs learn it.
+    fn is_behind(&self, size: u64) -> bool {
+        self.grows_to(size) || !self.last_page.suspects_in(&(0..size)).is_empty()
+    }
+
     pub fn grows_to(&self, size: u64) -> bool {
         size > self.bound || (size == self.bound && self.is_pending)
     }
@@ -137,6 +167,9 @@ impl KernelCache {
             Operation::SetAttr(fuse::SetAttr { size: Some(size), .. }) => {
                 self.with_last_page(ino, |page| page.expect_zeros_until(size));
             }
+            // Both hold the inode's lock in the kernel.
+            Operation::SetAttr(_) => _ = self.with_paged_file(ino, |file| file.announced = 0),
+            Operation::Link { existing, .. } => _ = self.with_paged_file(existing, |file| file.announced = 0),
             _ => {}
         }
     }
@@ -152,6 +185,7 @@ impl KernelCache {
             (inodes.last_given(ino), inodes.size_bound(ino).unwrap_or(0))
         };
         let mut files = self.paged_files.lock();
+        let is_new = !files.contains_key(&ino);
         let file = files.entry(ino).or_insert_with(|| PagedFile {
             readers: BTreeMap::new(),
             paddings: 0..bound.saturating_add(1),
@@ -159,8 +193,14 @@ impl KernelCache {
             is_pending: false,
             permissions: given.as_ref().map(Permissions::of),
             last_page: LastPage::default(),
+            announced: 0,
+            extension: None,
         });
         file.readers.entry(handle).or_default().extend(thread);
+        drop(files);
+        // The bound is the largest size that the kernel has ever had.
+        let current = is_new.then(|| self.state().attributes(ino)).flatten();
+        current.and_then(|attr| self.with_paged_file(ino, |file| file.note_found(bound, attr.size)));
     }
 
     pub fn release_paged_reader(&self, ino: u64, handle: u64) {
@@ -173,31 +213,54 @@ impl KernelCache {
         }
     }
 
-    /// To be called before a reply with these attributes.
+    /// To be called before a `GETATTR` reply with these attributes.
     pub async fn prepare_growth(&self, attr: &Attr) {
-        let is_suspect = |file: &mut PagedFile| !file.last_page.suspects_in(&(0..attr.size)).is_empty();
-        let plan = self.with_paged_file(attr.ino, |file| {
+        let &Attr { ino, size, .. } = attr;
+        let has_same_permissions = |file: &mut PagedFile| {
             file.permissions = file.permissions.filter(|known| *known == Permissions::of(attr));
-            (is_suspect(file) || file.grows_to(attr.size))
-                .then_some((file.bound..attr.size, file.permissions.is_some()))
-        });
-        let Some((added, may_ignore_reply)) = plan.flatten() else { return };
-        // A direct write on this node shows in the size before it has dropped its pages.
-        let has_pages = || !added.is_empty() && self.state().has_pages(attr.ino, &added);
+            file.permissions.is_some()
+        };
+        let plan = self.with_paged_file(ino, |file| (has_same_permissions(file), file.is_behind(size)));
+        let Some((may_ignore_reply, true)) = plan else { return };
         if !may_ignore_reply {
-            self.outwait_readers(attr.ino, attr.size).await;
+            self.outwait_readers(ino, size).await;
+            Box::pin(self.announce_size(ino, size)).await;
+        }
+        // A reply that has been imposed meanwhile makes the kernel ignore this one.
+        if self.with_paged_file(ino, has_same_permissions) == Some(false) {
+            let is_suspect = self.with_last_page(ino, |page| !page.suspects_in(&(0..size)).is_empty());
             // After an invalidation the kernel ignores the reply, which therefore cannot raise the size.
-            if !has_pages() && self.with_paged_file(attr.ino, is_suspect) != Some(true) {
-                self.with_last_page(attr.ino, |page| page.note_told(attr.size));
-                self.suspect_growth(attr.ino, attr.size);
-                self.with_paged_file(attr.ino, |file| file.note_write(attr.size, true));
+            if self.added_pages(ino, size).is_none() && is_suspect != Some(true) {
+                self.with_last_page(ino, |page| page.note_told(size));
+                self.suspect_growth(ino, size);
+                self.with_paged_file(ino, |file| {
+                    file.note_padding(size);
+                    file.note_write(size, false)
+                });
                 return;
             }
         }
-        if has_pages() {
-            Box::pin(self.invalidate_pages(attr.ino, added.clone())).await;
+        self.grow_first(ino, size).await;
+    }
+
+    /// The bytes between the kernel's size and `size`, if it may have pages of them.
+    fn added_pages(&self, ino: u64, size: u64) -> Option<Range<u64>> {
+        let added = self.with_paged_file(ino, |file| file.bound..size)?;
+        (!added.is_empty() && self.state().has_pages(ino, &added)).then_some(added)
+    }
+
+    /// Gives the kernel a size before a reply does, which would zero a page. The caller holds no lock.
+    pub async fn grow_first(&self, ino: u64, size: u64) {
+        match self.with_paged_file(ino, |file| (file.grows_to(size), file.is_behind(size))) {
+            Some((true, _)) => {}
+            Some((false, true)) => return Box::pin(self.drop_suspects(ino, size)).await,
+            _ => return,
         }
-        Box::pin(self.raise_size(attr.ino, attr.size)).await;
+        // A direct write on this node shows in the size before it has dropped its pages.
+        if let Some(added) = self.added_pages(ino, size) {
+            Box::pin(self.invalidate_pages(ino, added)).await;
+        }
+        Box::pin(self.raise_size(ino, size)).await;
     }
 
     /// Returns when no known reader holds a dropped page with padding below `size`. It waits for no sleeping thread.
@@ -231,7 +294,7 @@ fn state_of(thread: &Path) -> ThreadState {
 }
 
 /// Waits until each thread has slept or run. Returns those that have ended or compute, and so have stopped reading.
-async fn outwait(threads: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+pub(super) async fn outwait(threads: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
     let mut left = Vec::from_iter(threads.into_iter().map(|thread| (thread, u64::MAX)));
     let (mut others, mut pause) = (BTreeSet::new(), Duration::ZERO);
     loop {
@@ -267,6 +330,8 @@ mod tests {
             is_pending: false,
             permissions: None,
             last_page: LastPage::default(),
+            announced: 0,
+            extension: None,
         };
         file.note_allocation(100);
         let before = file.known_size();

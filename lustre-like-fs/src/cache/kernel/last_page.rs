@@ -31,6 +31,14 @@ pub struct SuspectBytes {
     is_counted: bool,
 }
 
+/// A truncation that extends a page. Before the call returns, the kernel zeroes these bytes and then drops the page.
+#[derive(Clone, PartialEq)]
+pub struct Extension {
+    pub bytes: Range<u64>,
+    pub thread: u32,
+    pub call: fuse::ThreadCall,
+}
+
 /// What was known when an invalidation began.
 #[derive(Clone, Copy)]
 pub(super) struct DropStart {

@@ -77,6 +77,11 @@ impl Reservations {
         handles.len() == 1
     }
 
+    /// Whether the file is open for reading and writing on this node.
+    pub fn is_mappable(&self, ino: u64) -> bool {
+        self.pages.lock().files.contains_key(&ino)
+    }
+
     pub fn release(&self, ino: u64, handle: u64) {
         let files = &mut self.pages.lock().files;
         if files.get_mut(&ino).is_some_and(|file| file.handles.remove(&handle) && file.handles.is_empty()) {

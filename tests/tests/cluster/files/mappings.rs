@@ -200,6 +200,68 @@ fn a_zero_stays_however_its_file_has_grown_beside_requests_for_the_size() {
 }
 
 #[test]
+fn another_nodes_append_stays_however_a_mapped_file_then_grows() {
+    let cluster = cluster!(2);
+    let ways = [
+        "os.ftruncate(f, end + 3000)",
+        "os.ftruncate(f, end + 100)",
+        "os.ftruncate(f, end + 90000)",
+        "os.posix_fallocate(f, end + 200, 100)",
+        "os.posix_fallocate(f, 0, end + 90000)",
+        "os.pwrite(f, b'c', end + 200)",
+        "os.fchmod(f, 0o600)",
+    ];
+    for (name, end) in [("first", "100"), ("later", "mmap.PAGESIZE + 100")] {
+        let [mut here, mut there] = [1, 2].map(|node| Python::on(&cluster, node, name));
+        for (way, sync) in ways.iter().flat_map(|way| [(way, "0"), (way, "m.flush()")]) {
+            here.eval(&format!("os.ftruncate(f, 0), (end := os.pwrite(f, b'a' * ({end}), 0))"));
+            here.eval("len(m := mmap.mmap(f, end)), (store := lambda: m.__setitem__(-1, 97))()");
+            // No call tells the first node's kernel the new size.
+            there.eval(&format!("os.pwrite(f, b'b' * 100, {end}), os.fsync(f)"));
+            let seen =
+                here.eval(&format!("(store(), {sync}, store(), {way}, store(), os.pread(f, 100, end))[-1]"));
+            let wanted = format!("b'{}'", "b".repeat(100));
+            assert_eq!(seen, wanted, "{name}: {way} after {sync}");
+            assert_eq!(here.eval("m.flush(), os.fsync(f), m.close()"), "(None, None, None)");
+            assert_eq!(there.eval(&format!("os.pread(f, 100, {end})")), wanted, "{name}: {way} after {sync}");
+        }
+    }
+}
+
+/// Node 2 appends, while threads on node 1 store into the first byte, ask for the size and change attributes.
+const APPENDS_BESIDE_CHANGES: &str = r#"
+import ctypes, mmap, os, subprocess, threading
+append = "import os\nfor _ in range(60): os.write(1, b'b' * 96); os.fsync(1)"
+for number, change in enumerate([lambda: os.fchmod(file, 0o600), lambda: os.utime(file)]):
+    path = f"/ssi/changed{number}"
+    with open(path, "wb") as new:
+        new.write(b"a" * 96)
+    file, log = os.open(path, os.O_RDWR), os.open(path, os.O_WRONLY | os.O_APPEND)
+    header = ctypes.byref(ctypes.c_char.from_buffer(mmap.mmap(file, 0)))
+    os.fchmod(file, 0o600)
+    other = subprocess.Popen(["onnode", "2", "sh", "-c", 'python3 -c "$0" >> $1', append, path])
+    def repeat(work):
+        while other.poll() is None:
+            work()
+    threads = [threading.Thread(target=repeat, args=[work]) for work in (change, lambda: os.fstat(file))]
+    [thread.start() for thread in threads]
+    own = 96
+    while other.poll() is None:
+        own += os.write(log, b"a" * 96)
+        ctypes.memset(header, ord("a"), 1)
+    [thread.join() for thread in threads]
+    os.fsync(file)
+    data = subprocess.check_output(["onnode", "2", "cat", path])
+    print(data.count(b"a") - own, data.count(b"b"))
+"#;
+
+#[test]
+fn appends_stay_while_a_mapped_files_attributes_change() {
+    let ran = cluster!(2).on(1, &["python3", "-c", APPENDS_BESIDE_CHANGES]);
+    assert_eq!(ran.out, "0 5760\n0 5760\n", "{ran:?}");
+}
+
+#[test]
 fn a_mapping_reaches_the_size_that_fstat_shows_after_a_change_of_mode() {
     let cluster = cluster!(2);
     let [mut here, mut there] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
