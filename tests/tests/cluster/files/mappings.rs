@@ -262,6 +262,16 @@ fn appends_stay_while_a_mapped_files_attributes_change() {
 }
 
 #[test]
+#[ignore = "long"]
+fn two_nodes_that_take_turns_at_the_end_of_a_mapped_file_match_a_model() {
+    let cluster = cluster!(3);
+    for first in (0..60).step_by(3) {
+        let ran = cluster.on(1, &["python3", "-c", include_str!("mapped_turns.py"), &first.to_string(), "3"]);
+        assert_eq!((ran.code, &*ran.out), (0, ""), "{ran:?}");
+    }
+}
+
+#[test]
 fn a_mapping_reaches_the_size_that_fstat_shows_after_a_change_of_mode() {
     let cluster = cluster!(2);
     let [mut here, mut there] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
