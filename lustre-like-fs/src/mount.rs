@@ -4,6 +4,7 @@
 //! kernel brings back: a daemon that has just begun can answer any request. A request that has to wait becomes a task.
 //! With a journal the mount has a [`Cache`], under whose locks the kernel may cache too; without one the kernel asks every time.
 
+mod allocation;
 mod attributes;
 mod direct_writes;
 mod entries;

@@ -5,8 +5,7 @@ use crate::cache::{Cache, OpenPurpose};
 use crate::model::Error;
 use crate::rpc::undo::JOB_HANDLE;
 use crate::rpc::{
-    CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, NamespaceOp, READING_HANDLE,
-    WRITING_HANDLE, idempotent,
+    CACHING_HANDLE, EXECUTING_HANDLE, MetadataCall, NamespaceOp, READING_HANDLE, WRITING_HANDLE, idempotent,
 };
 use fuse::{Operation, open_flags};
 use parking_lot::Mutex;
@@ -106,33 +105,11 @@ impl RequestTask {
             Operation::Fsync { fh, .. } => Box::pin(self.sync(fh)).await?,
             Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
             Operation::Fallocate { fh, offset, length, mode } => {
-                let _watch = self.requester().watch_pages(ino, self.mount.reservations.is_mappable(ino));
-                client.making_room(ino, || Box::pin(self.allocate(fh, mode, offset, length))).await?;
-                if let Some(cache) =
-                    client.cache().filter(|_| mode.cast_signed() & libc::FALLOC_FL_KEEP_SIZE == 0)
-                {
-                    let (size, _parked) = (offset.saturating_add(length), self.pending.park());
-                    cache.kernel.grow_first(ino, size).await;
-                    cache.kernel.with_paged_file(ino, |file| file.note_allocation(size));
-                }
+                Box::pin(self.fallocate(fh, mode, offset, length)).await?
             }
             _ => return unknown(),
         }
         empty_answer()
-    }
-
-    async fn allocate(&self, handle: u64, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
-        let (client, ino) = (self.client(), self.header.nodeid);
-        let _lock = client.io(ino, IoAccessMode::Write).await?;
-        self.requester().drop_privileges(self.caller.uid != 0).await?;
-        let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
-        let _charge = client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
-        let removes = !takes_space || mode & libc::FALLOC_FL_ZERO_RANGE.cast_unsigned() != 0;
-        self.before_write(handle, if removes { offset..offset.saturating_add(length) } else { 0..0 }).await?;
-        let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
-        self.mount.announcements.outdate(ino);
-        client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset.saturating_add(length)));
-        allocated
     }
 
     /// fsync(2). Reports a lost write to this handle and clears the error; a close reports it without clearing it.

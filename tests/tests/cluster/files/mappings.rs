@@ -261,6 +261,29 @@ fn appends_stay_while_a_mapped_files_attributes_change() {
     assert_eq!(ran.out, "0 5760\n0 5760\n", "{ran:?}");
 }
 
+/// Bytes are stored and zeroed again, while a child stores into their page and has it written back.
+const HOLES_BESIDE_STORES: &str = r#"
+import ctypes, mmap, os, time
+with open("/ssi/holes", "wb") as new:
+    new.write(b"x" * 4096)
+pages = mmap.mmap(file := os.open("/ssi/holes", os.O_RDWR), 0)
+if (child := os.fork()) == 0:
+    while True: pages[4095] = ord("x"); pages.flush(); time.sleep(0.0002)
+for number in range(300):
+    pages[number * 4 : number * 4 + 4] = b"ssss"
+    mode = [3, 16][number % 2]
+    assert ctypes.CDLL(None).fallocate(file, mode, ctypes.c_long(number * 4), ctypes.c_long(4)) == 0
+os.kill(child, 9); os.wait(); os.fsync(file)
+"#;
+
+#[test]
+fn a_hole_stays_although_a_mapping_keeps_dirtying_its_page() {
+    let cluster = cluster!(2);
+    let ran = cluster.on(1, &["python3", "-c", HOLES_BESIDE_STORES]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(cluster.ok(2, "tr -d '\\0' < /ssi/holes | wc -c"), (4096 - 300 * 4).to_string());
+}
+
 #[test]
 #[ignore = "long"]
 fn two_nodes_that_take_turns_at_the_end_of_a_mapped_file_match_a_model() {
