@@ -95,11 +95,17 @@ impl KernelCache {
 
     pub(super) async fn raise_size(&self, ino: u64, size: u64) {
         self.announce_size(ino, size).await;
+        let lowerings = || self.with_paged_file(ino, |file| file.lowerings.end).unwrap_or(0);
+        let before = lowerings();
         self.suspect_growth(ino, size);
         self.outwait_readers(ino, size).await;
         self.state().inodes.note_growth(ino, size);
         if let Some(size) = NonZeroU64::new(size) {
             self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
+        }
+        // The kernel takes the size before it waits for the page, and may have lowered it again since.
+        if lowerings() != before {
+            return;
         }
         self.with_paged_file(ino, |file| file.grows_to(size).then(|| file.note_size(size)));
         self.drop_suspects(ino, size).await;

@@ -43,14 +43,16 @@ impl RequestTask {
             Box::pin(self.before_use(&attr)).await?;
             return self.attributes(attr, Duration::ZERO);
         }
+        let mut held = None;
         if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == REGULAR) {
-            cache.kernel.with_paged_file(ino, |file| file.note_found(expected.unwrap_or(0), attr.size));
             cache.make_up_size(client, &attr).await?;
+            held = cache.kernel.lower_size(ino, expected.unwrap_or(0), attr.size).await;
         }
         let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
         let is_cached =
             !valid.is_zero() && !awaits_move && self.mount.size_changes.may_cache(ino, self.header.pid);
-        self.attributes(attr, if is_cached { valid } else { Duration::ZERO })
+        let answer = self.attributes(attr, if is_cached { valid } else { Duration::ZERO })?;
+        Ok(self.requester().releasing(ino, held, None, answer))
     }
 
     fn attributes(&self, mut attr: Attr, valid: Duration) -> ReplyResult {

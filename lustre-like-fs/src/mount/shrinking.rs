@@ -5,10 +5,12 @@
 //! after it has stored the size, and cannot be killed meanwhile, which is why no thread of the daemon does this.
 
 use super::{Requester, processes};
+use crate::cache::Cache;
 use crate::model::Error;
 use rustix::io::Errno;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -18,11 +20,20 @@ const ATTEMPTS_MAX: u64 = 250;
 /// A child can wait for the fill's own page, if the file has grown again. Another is started after so many attempts.
 const ATTEMPTS_PER_CHILD: u64 = 16;
 
+/// Runs a child that goes on when its input ends, so that it is among the file's corrections before its request.
+fn run_known(mut command: Command, cache: Arc<Cache>, ino: u64) -> Option<()> {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
+    let directory = PathBuf::from(format!("/proc/{}", child.id()));
+    cache.kernel.with_paged_file(ino, |file| file.corrections.insert(directory.clone()));
+    let _ = child.wait();
+    cache.kernel.with_paged_file(ino, |file| _ = file.corrections.remove(&directory))
+}
+
 /// One fill's attempts to have the size lowered.
 #[derive(Default)]
 pub(super) struct SizeCorrection {
     attempts: u64,
-    child: Option<JoinHandle<()>>,
+    child: Option<JoinHandle<Option<()>>>,
 }
 
 impl SizeCorrection {
@@ -64,9 +75,10 @@ impl SizeCorrection {
             from.client
                 .cache()
                 .inspect(|cache| _ = cache.notifier().invalidate_attributes(from.header.nodeid));
-            let mut stat = Command::new("stat");
-            stat.args(["-L", "-c", "%s"]).arg(descriptor).stdin(Stdio::null());
-            self.child = Some(service::task::spawn_blocking(move || drop(stat.output())));
+            let mut stat = Command::new("sh");
+            stat.args(["-c", "read line; exec stat -L -c %s \"$0\""]).arg(descriptor);
+            let (cache, ino) = (from.client.cache().cloned(), from.header.nodeid);
+            self.child = Some(service::task::spawn_blocking(move || run_known(stat, cache?, ino)));
         }
         let _parked = from.pending.park();
         tokio::time::sleep(Duration::from_millis(self.attempts)).await;

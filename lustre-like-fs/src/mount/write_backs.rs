@@ -3,14 +3,15 @@
 //! and clears no set-id bits or capabilities.
 
 use super::{ReplyResult, RequestTask};
-use crate::cache::{LockDemand, SuspectBytes, now};
-use crate::host::has_canary;
+use crate::cache::{Cache, LockDemand, SuspectBytes, now};
+use crate::host::{has_canary, page_bytes};
 use crate::model::Error;
 use crate::rpc::IoAccessMode;
 use bytes::Bytes;
 use rangemap::RangeSet;
 use rustix::io::Errno;
 use std::ops::Range;
+use std::sync::Arc;
 
 impl RequestTask {
     pub(super) async fn write_back(&self, handle: u64, offset: u64, data: Bytes) -> ReplyResult {
@@ -59,10 +60,14 @@ impl RequestTask {
             }
             charge => charge?,
         };
+        let may_pass_end =
+            |cache: &Arc<Cache>| cache.kernel.with_paged_file(ino, |file| file.may_pass_end(&range));
+        let may_end_in_padding =
+            data.last() == Some(&0) && client.cache().and_then(may_pass_end) == Some(true);
         match suspects.ranges[..] {
             _ if was_executed => {}
             // The kernel may take a short write for a whole one.
-            [] => {
+            [] if !may_end_in_padding => {
                 let written = self.store_data(lock.as_ref(), handle, offset, data, 0).await?;
                 (written.end >= range.end).then_some(()).ok_or(Errno::NOSPC)?
             }
@@ -72,7 +77,7 @@ impl RequestTask {
     }
 
     /// Of `suspects`, stores only the bytes that are not zero and that the file does not have. If a zero that is
-    /// left out may be the program's, the file's next sync fails.
+    /// left out may be the program's, the file's next sync fails. Nor do zeros extend the file.
     async fn store_around_zeros(
         &self,
         handle: u64,
@@ -83,7 +88,16 @@ impl RequestTask {
         let (client, ino, range) = (self.client(), self.header.nodeid, offset..offset + data.len() as u64);
         self.before_write(handle, range.clone()).await?;
         client.drain(ino).await;
-        let mut parts = RangeSet::from_iter([range]);
+        let mut parts = RangeSet::from_iter([range.clone()]);
+        let zeros =
+            data.iter().rev().take(page_bytes() as usize).take_while(|byte| **byte == 0).count() as u64;
+        if zeros > 0 {
+            let inside =
+                client.read_pooled(ino, range.end - zeros, zeros as u32).await?.concat().len() as u64;
+            if inside < zeros {
+                parts.remove(range.end - zeros + inside..range.end);
+            }
+        }
         let mut may_be_lost = false;
         for suspect in &suspects.ranges {
             let stored =

@@ -50,8 +50,15 @@ pub struct PagedFile {
     /// Those that the kernel has. `None` once they have changed, because it then needs a reply that it does not ignore.
     permissions: Option<Permissions>,
     pub(super) last_page: LastPage,
-    /// The largest size that the daemon has begun to give the kernel since the latest `SETATTR` or `LINK` arrived.
+    /// The largest size that the daemon has begun to give the kernel since it last lowered the size, or a `SETATTR` or
+    /// `LINK` arrived.
     pub(super) announced: u64,
+    /// From the count of lowered sizes at that arrival, to the present count.
+    pub(super) lowerings: Range<u64>,
+    /// Where the data of the latest short fill has ended.
+    filled_until: Option<u64>,
+    /// The directories in /proc of the child processes that correct the size. Their requests name no thread.
+    pub corrections: BTreeSet<PathBuf>,
     pub extension: Option<Extension>,
 }
 
@@ -68,6 +75,7 @@ impl PagedFile {
         let is_short = end < range.end;
         if is_short {
             self.note_padding(end);
+            self.filled_until = Some(end);
             if end < known_size {
                 self.last_page.note_end(end);
             }
@@ -101,6 +109,20 @@ impl PagedFile {
         added
     }
 
+    fn begin_imposing(&mut self) {
+        (self.announced, self.lowerings.start) = (0, self.lowerings.end);
+    }
+
+    /// The size for a reply that the kernel stores in any case, given the one that was `fetched` for it.
+    pub(super) fn size_to_impose(&self, fetched: u64) -> u64 {
+        self.announced.max(if self.lowerings.is_empty() { fetched } else { self.bound })
+    }
+
+    /// Whether a write-back of `range` may include padding, because the kernel has got an outdated size back.
+    pub fn may_pass_end(&self, range: &Range<u64>) -> bool {
+        self.lowerings.end > 0 && self.filled_until.is_some_and(|end| range.contains(&end))
+    }
+
     /// To be called before a reply that the kernel stores in any case.
     pub(super) fn note_imposed(&mut self, attr: &Attr) {
         self.note_found(self.expected_size(), attr.size);
@@ -112,13 +134,15 @@ impl PagedFile {
         self.bound.max(self.last_page.told)
     }
 
-    /// Records a size that was fetched after `expected`. A smaller one lowers the kernel's, which then has to grow again.
-    pub fn note_found(&mut self, expected: u64, size: u64) {
+    /// Records a size that was fetched after `expected`. False if it would lower the kernel's, but may be outdated.
+    pub(super) fn note_found(&mut self, expected: u64, size: u64) -> bool {
         if size < expected && expected == self.expected_size() {
             self.note_size(size);
             self.note_padding(size);
             self.last_page.note_end(size);
+            (self.announced, self.lowerings.end) = (0, self.lowerings.end + 1);
         }
+        size >= self.expected_size()
     }
 
     /// The kernel has this size, or ignores all replies until it has.
@@ -168,8 +192,8 @@ impl KernelCache {
                 self.with_last_page(ino, |page| page.expect_zeros_until(size));
             }
             // Both hold the inode's lock in the kernel.
-            Operation::SetAttr(_) => _ = self.with_paged_file(ino, |file| file.announced = 0),
-            Operation::Link { existing, .. } => _ = self.with_paged_file(existing, |file| file.announced = 0),
+            Operation::SetAttr(_) => _ = self.with_paged_file(ino, PagedFile::begin_imposing),
+            Operation::Link { existing, .. } => _ = self.with_paged_file(existing, PagedFile::begin_imposing),
             _ => {}
         }
     }
@@ -194,6 +218,9 @@ impl KernelCache {
             permissions: given.as_ref().map(Permissions::of),
             last_page: LastPage::default(),
             announced: 0,
+            lowerings: 0..0,
+            filled_until: None,
+            corrections: BTreeSet::new(),
             extension: None,
         });
         file.readers.entry(handle).or_default().extend(thread);
@@ -270,7 +297,7 @@ impl KernelCache {
             is_padded.then(|| BTreeSet::from_iter(file.readers.values().flatten().cloned()))
         });
         let Some(threads) = threads.flatten().filter(|threads| !threads.is_empty()) else { return };
-        let others = Box::pin(outwait(threads)).await;
+        let others = Box::pin(outwait(threads, false)).await;
         self.with_paged_file(ino, |file| {
             file.paddings.start = file.paddings.start.max(size);
             file.readers.values_mut().for_each(|threads| threads.retain(|thread| !others.contains(thread)));
@@ -281,12 +308,17 @@ impl KernelCache {
 enum ThreadState {
     Gone,
     Asleep,
-    Runnable { ticks: u64 },
+    /// Asleep in an uninterruptible wait, as for a page.
+    Blocked,
+    Runnable {
+        ticks: u64,
+    },
 }
 
 fn state_of(thread: &Path) -> ThreadState {
     // The file `stat` cannot be read while its thread sleeps in execve(2).
     match std::fs::read(thread.join("status")).map(StatusFile::new) {
+        Ok(status) if status.field("State").starts_with('D') => ThreadState::Blocked,
         Ok(status) if !status.field("State").starts_with('R') => ThreadState::Asleep,
         _ => Stat::from_file(thread.join("stat"))
             .map_or(ThreadState::Gone, |stat| ThreadState::Runnable { ticks: stat.utime + stat.stime }),
@@ -294,7 +326,8 @@ fn state_of(thread: &Path) -> ThreadState {
 }
 
 /// Waits until each thread has slept or run. Returns those that have ended or compute, and so have stopped reading.
-pub(super) async fn outwait(threads: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+/// `through_pages`: a wait for a page does not count as sleep.
+pub(super) async fn outwait(threads: BTreeSet<PathBuf>, through_pages: bool) -> BTreeSet<PathBuf> {
     let mut left = Vec::from_iter(threads.into_iter().map(|thread| (thread, u64::MAX)));
     let (mut others, mut pause) = (BTreeSet::new(), Duration::ZERO);
     loop {
@@ -302,7 +335,8 @@ pub(super) async fn outwait(threads: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
         let look = || Vec::from_iter(asked.map(|(thread, first)| (state_of(&thread), thread, first)));
         for (state, thread, first) in host::spawn_blocking(look).await.unwrap_or_default() {
             match state {
-                ThreadState::Asleep => {}
+                ThreadState::Blocked if through_pages => left.push((thread, first)),
+                ThreadState::Asleep | ThreadState::Blocked => {}
                 ThreadState::Runnable { ticks } if ticks.saturating_sub(first) < PROGRESS_TICKS => {
                     left.push((thread, first.min(ticks)))
                 }
@@ -331,6 +365,9 @@ mod tests {
             permissions: None,
             last_page: LastPage::default(),
             announced: 0,
+            lowerings: 0..0,
+            filled_until: None,
+            corrections: BTreeSet::new(),
             extension: None,
         };
         file.note_allocation(100);

@@ -8,7 +8,7 @@ use rangemap::RangeSet;
 use std::ops::Range;
 
 /// The bytes from a size to the end of its page.
-fn tail_after(size: u64) -> Range<u64> {
+pub(super) fn tail_after(size: u64) -> Range<u64> {
     size..size.next_multiple_of(page_bytes())
 }
 
@@ -57,6 +57,8 @@ pub struct LastPage {
     pub(super) write_backs: Range<u64>,
     /// No range spans two pages.
     suspects: RangeSet<u64>,
+    /// The sizes in lowering replies whose callers may still zero the rest of the page.
+    pub(super) lowered: Vec<u64>,
     /// Beyond this, the file has grown only by zeros.
     data_end: u64,
     /// The size that a truncation or an allocation on this node is asking for.
@@ -193,7 +195,13 @@ impl LastPage {
             self.valid_until = self.valid_until.max(Some(range.end));
         }
         let zeroed = self.suspect(range.end).filter(|bytes| bytes.start < self.told);
-        let ranges = self.suspects_in(range);
+        let mut ranges = self.suspects_in(range);
+        ranges.extend(
+            self.lowered
+                .iter()
+                .map(|size| overlap(&tail_after(*size), range))
+                .filter(|tail| !tail.is_empty()),
+        );
         let is_counted = !ranges.is_empty() || !tail_after(range.end).is_empty();
         self.write_backs.end += u64::from(is_counted);
         (SuspectBytes { ranges, known_size: self.told, is_counted }, zeroed)

@@ -2,7 +2,7 @@
 //!
 //! Since Linux 6.17 a write-back first zeroes its page beyond the kernel's size, which a write raises only after its
 //! reply. The page stays valid, so the next store would have those zeros written over the data. Once a file may be
-//! stored into, the daemon therefore raises the size itself and then drops the page. The only time limit decides
+//! stored into, the daemon therefore raises the size itself and then drops the page. A time limit only decides
 //! whether a write's reply waits for that drop; the bytes stay suspect until it has ended.
 
 use super::KernelCache;
@@ -61,6 +61,9 @@ impl KernelCache {
         for SuspectTail(tail) in tails {
             // A paged write keeps its last page locked unless that is valid, and unlocks it before it raises the size.
             let may_be_locked = is_paged && end <= tail.end.next_multiple_of(page_bytes());
+            if !may_be_locked {
+                self.outwait_lowerings(ino, tail.end).await;
+            }
             is_dropped = self.outgrow_page(ino, tail, may_be_locked).await;
         }
         self.with_last_page(ino, |page| page.note_told(end));
@@ -125,6 +128,7 @@ impl KernelCache {
 
     /// To be called before programs learn this size, when the kernel has it or is about to.
     pub(super) async fn drop_suspects(&self, ino: u64, size: u64) {
+        Box::pin(self.outwait_lowerings(ino, size)).await;
         let tails = self.with_last_page(ino, |page| {
             page.note_raised(size);
             page.suspects_in(&(0..size))

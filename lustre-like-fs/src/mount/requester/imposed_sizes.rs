@@ -73,7 +73,7 @@ impl Requester<'_> {
         Box::new(move |reply| {
             answer(reply);
             service::task::spawn(async move {
-                held.release(thread).await;
+                held.release(&cache.kernel, thread).await;
                 while running_extension(&cache, &*processes, ino).await.is_some() {
                     tokio::time::sleep(CallReader::RETRY_DELAY).await;
                 }

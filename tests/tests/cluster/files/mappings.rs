@@ -261,6 +261,40 @@ fn appends_stay_while_a_mapped_files_attributes_change() {
     assert_eq!(ran.out, "0 5760\n0 5760\n", "{ran:?}");
 }
 
+/// Node 2 keeps cutting four files back and adding records, while node 1 stores into them and changes attributes.
+/// Prints the number of wrong rounds for each file.
+const CUTS_BESIDE_CHANGES: &str = r#"
+import mmap, os, subprocess, time
+rounds = """
+import os, sys, time
+file, wrong = os.open(sys.argv[1], os.O_RDWR | os.O_APPEND), 0
+for _ in range(25):
+    os.ftruncate(file, 96)
+    for _ in range(5): os.write(file, b"b" * 96); time.sleep(0.002)
+    os.fsync(file)
+    wrong += os.pread(file, 4096, 0) != b"a" * 96 + b"b" * 480
+os.write(1, b"%d" % wrong)
+"""
+for number, change in enumerate([lambda file: os.fchmod(file, 0o644), os.utime] * 2):
+    path = f"/ssi/cut{number}"
+    with open(path, "wb") as new:
+        new.write(b"a" * 96)
+    header = mmap.mmap(file := os.open(path, os.O_RDWR), 0)
+    if os.fork() == 0:
+        other = subprocess.Popen(["onnode", "2", "python3", "-c", rounds, path])
+        if (changer := os.fork()) == 0:
+            while True: change(file); time.sleep(0.002)
+        while other.poll() is None: header[0] = ord("a"); time.sleep(0.001)
+        os.kill(changer, 9); os.wait(); os._exit(0)
+assert [os.wait()[1] for _ in range(4)] == [0] * 4
+"#;
+
+#[test]
+fn records_after_another_nodes_truncation_stay_while_a_mapped_files_attributes_change() {
+    let ran = cluster!(2).on(1, &["python3", "-c", CUTS_BESIDE_CHANGES]);
+    assert_eq!((ran.code, &*ran.out), (0, "0000"), "{ran:?}");
+}
+
 /// Bytes are stored and zeroed again, while a child stores into their page and has it written back.
 const HOLES_BESIDE_STORES: &str = r#"
 import ctypes, mmap, os, time
