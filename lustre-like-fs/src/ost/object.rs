@@ -297,7 +297,11 @@ impl Object {
         }
         for edge in [range.start..whole.start, whole.end..range.end] {
             let zeros = &ZEROS[..edge.end.min(state.length).saturating_sub(edge.start) as usize];
-            if !zeros.is_empty() {
+            // Writing zeros into a hole would allocate a block that no quota has been charged for.
+            let (at, block) = ((edge.start % BLOCK) as usize, edge.start / BLOCK);
+            if !zeros.is_empty()
+                && !self.verified_block(state, block).await.is_ok_and(|old| old[at..].starts_with(zeros))
+            {
                 let write = write::BlockWrite {
                     offset: edge.start,
                     bytes: zeros.into(),

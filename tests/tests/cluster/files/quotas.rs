@@ -214,6 +214,20 @@ pub fn check_mapped_stores(cluster: &Cluster) {
 }
 
 #[test]
+fn a_punch_inside_a_hole_allocates_nothing() {
+    let program = r#"import ctypes, os
+f = os.open("/ssi/sparse", os.O_RDWR | os.O_CREAT)
+os.pwrite(f, b"x" * 4096, 200 * 4096); os.fsync(f)
+before = os.fstat(f).st_blocks
+for page in range(1, 201):
+    assert ctypes.CDLL(None).fallocate(f, 3, ctypes.c_long(page * 4096 - 50), ctypes.c_long(100)) == 0
+os.fsync(f)
+print(os.fstat(f).st_blocks - before, os.pread(f, 1 << 20, 0) == bytes(200 * 4096 + 50) + b"x" * 4046)"#;
+    let ran = cluster!(2).on(1, &["python3", "-c", program]);
+    assert_eq!(ran.out, "0 True\n", "{ran:?}");
+}
+
+#[test]
 fn written_zeros_can_be_mapped_at_a_full_quota() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 16M");
