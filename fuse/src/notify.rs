@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use std::ffi::{c_int, c_void};
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 use zerocopy::IntoBytes;
 
@@ -111,9 +112,22 @@ impl Notifier {
     /// The kernel rejects the notification, or the child process cannot be created.
     #[doc(hidden)]
     pub fn raise_size_through(&self, ino: u64, offset: u64, length: u32) -> Result<(), Errno> {
+        self.store_nothing(&AtomicU32::new(0), ino, offset, length)
+    }
+
+    /// Like [`Notifier::raise_size`]. `child` gets the pid of the child process before that runs.
+    ///
+    /// # Errors
+    /// The kernel rejects the notification, or the child process cannot be created.
+    #[doc(hidden)]
+    pub fn raise_size_in(&self, child: &AtomicU32, ino: u64, size: NonZeroU64) -> Result<(), Errno> {
+        self.store_nothing(child, ino, size.get() - 1, 1)
+    }
+
+    fn store_nothing(&self, child: &AtomicU32, ino: u64, offset: u64, length: u32) -> Result<(), Errno> {
         let store = abi::StoreOut { nodeid: ino, offset, size: length, padding: 0 };
         let message = message(abi::NOTIFY_STORE, &[store.as_bytes(), &vec![0; length as usize]]);
-        match self.run_in_child(Notifier::send_without_data, &message) {
+        match self.run_in_child(child, Notifier::send_without_data, &message) {
             Err(Errno::FAULT) => Ok(()),
             result => result,
         }
@@ -141,17 +155,18 @@ impl Notifier {
     /// Sends a notification from a child process, which shares our memory but keeps only the device's descriptor. Our wait for it
     /// is killable.
     fn send_from_child(&self, message: &[u8]) -> Result<(), Errno> {
-        self.run_in_child(Notifier::send, message)
+        self.run_in_child(&AtomicU32::new(0), Notifier::send, message)
     }
 
-    fn run_in_child(&self, send: SendFunction, message: &[u8]) -> Result<(), Errno> {
+    fn run_in_child(&self, pid: &AtomicU32, send: SendFunction, message: &[u8]) -> Result<(), Errno> {
         let mut job = NotifyJob { notifier: self, send, message, result: Err(Errno::INTR) };
         let mut stack = Vec::<u128>::with_capacity(CHILD_STACK_BYTES / size_of::<u128>());
         let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
-        let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
+        let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES | libc::CLONE_PARENT_SETTID;
         // SAFETY: the stack is aligned and unused. CLONE_VFORK suspends this thread until the child has exited, so the child
-        // alone uses `job`, the stack and this thread's errno. It makes only system calls.
-        let child = unsafe { libc::clone(run_job, top.cast(), flags, (&raw mut job).cast()) };
+        // alone uses `job`, the stack and this thread's errno. It makes only system calls. `pid` is a valid
+        // place for the kernel to store a `pid_t`.
+        let child = unsafe { libc::clone(run_job, top.cast(), flags, (&raw mut job).cast(), pid.as_ptr()) };
         if child < 0 {
             return Err(last_errno());
         }

@@ -6,6 +6,10 @@
 use crate::model::Attr;
 use std::collections::HashMap;
 
+/// How often this node has truncated a file.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub struct TruncationCount(u32);
+
 #[derive(Clone, Copy, Default)]
 struct KernelInode {
     /// The FUSE lookup count: replies with this inode that the kernel has not forgotten.
@@ -21,6 +25,7 @@ struct KernelInode {
     mtime: i64,
     /// How many invalidations have run without the file's size, since the kernel was last given it.
     missed_sizes: u32,
+    truncations: TruncationCount,
     /// This daemon has seen pages of the file being filled or written.
     has_had_pages: bool,
     /// A job has removed the directory, and no lookup has found it since.
@@ -56,6 +61,14 @@ impl KernelInodes {
 
     pub fn size_bound(&self, ino: u64) -> Option<u64> {
         self.0.get(&ino).map(|known| known.size_bound)
+    }
+
+    pub fn count_truncation(&mut self, ino: u64) {
+        self.0.entry(ino).and_modify(|known| known.truncations.0 = known.truncations.0.wrapping_add(1));
+    }
+
+    pub fn truncations(&self, ino: u64) -> TruncationCount {
+        self.0.get(&ino).map(|known| known.truncations).unwrap_or_default()
     }
 
     /// Whether the lookup that has just been counted is the only one.

@@ -5,6 +5,7 @@ pub mod imposed_sizes;
 pub mod last_page;
 mod locked_pages;
 pub mod queued_pages;
+mod raising;
 mod tails;
 pub mod unmappings;
 
@@ -15,7 +16,6 @@ use crate::model::FILE_BYTES_MAX;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,24 +91,6 @@ impl KernelCache {
                 Ok(Err(errno)) => return tracing::error!(%errno, "cannot invalidate the kernel's cache"),
             }
         }
-    }
-
-    pub(super) async fn raise_size(&self, ino: u64, size: u64) {
-        self.announce_size(ino, size).await;
-        let lowerings = || self.with_paged_file(ino, |file| file.lowerings.end).unwrap_or(0);
-        let before = lowerings();
-        self.suspect_growth(ino, size);
-        self.outwait_readers(ino, size).await;
-        self.state().inodes.note_growth(ino, size);
-        if let Some(size) = NonZeroU64::new(size) {
-            self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
-        }
-        // The kernel takes the size before it waits for the page, and may have lowered it again since.
-        if lowerings() != before {
-            return;
-        }
-        self.with_paged_file(ino, |file| file.grows_to(size).then(|| file.note_size(size)));
-        self.drop_suspects(ino, size).await;
     }
 
     /// Has the kernel write back one file's pages, if a mapping may have changed some.

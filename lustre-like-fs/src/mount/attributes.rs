@@ -18,6 +18,7 @@ impl RequestTask {
         }
         let expected =
             client.cache().and_then(|cache| cache.kernel.with_paged_file(ino, |file| file.expected_size()));
+        let fetched_at = client.cache().map(|cache| cache.kernel.truncations(ino)).unwrap_or_default();
         let may_cache = ino != fuse::ROOT_ID || self.mount.knows_root_mode.load(Relaxed);
         let given =
             || client.cache().filter(|_| may_cache)?.state_for_kernel()?.give_attributes(now().steady, ino);
@@ -45,7 +46,7 @@ impl RequestTask {
         }
         let mut held = None;
         if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == REGULAR) {
-            cache.make_up_size(client, &attr).await?;
+            cache.make_up_size(client, &attr, fetched_at).await?;
             held = cache.kernel.lower_size(ino, expected.unwrap_or(0), attr.size).await;
         }
         let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
@@ -160,7 +161,7 @@ impl RequestTask {
         if size == 0 {
             cache.state().set_failure(ino, None);
         }
-        Ok((attr, cache.kernel.hold_size(ino).await))
+        Ok((attr, cache.kernel.hold_truncated_size(ino).await))
     }
 
     /// Empties a file that a job's create has found to exist.

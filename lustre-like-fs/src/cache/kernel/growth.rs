@@ -9,6 +9,7 @@
 
 use super::KernelCache;
 use super::last_page::{Extension, LastPage};
+use crate::cache::inodes::TruncationCount;
 use crate::host;
 use crate::model::Attr;
 use base::status::StatusFile;
@@ -241,7 +242,7 @@ impl KernelCache {
     }
 
     /// To be called before a `GETATTR` reply with these attributes.
-    pub async fn prepare_growth(&self, attr: &Attr) {
+    pub async fn prepare_growth(&self, attr: &Attr, fetched_at: TruncationCount) {
         let &Attr { ino, size, .. } = attr;
         let has_same_permissions = |file: &mut PagedFile| {
             file.permissions = file.permissions.filter(|known| *known == Permissions::of(attr));
@@ -251,7 +252,9 @@ impl KernelCache {
         let Some((may_ignore_reply, true)) = plan else { return };
         if !may_ignore_reply {
             self.outwait_readers(ino, size).await;
-            Box::pin(self.announce_size(ino, size)).await;
+            if !Box::pin(self.announce_size(ino, size, fetched_at)).await {
+                return;
+            }
         }
         // A reply that has been imposed meanwhile makes the kernel ignore this one.
         if self.with_paged_file(ino, has_same_permissions) == Some(false) {
@@ -267,7 +270,7 @@ impl KernelCache {
                 return;
             }
         }
-        self.grow_first(ino, size).await;
+        self.grow_unless_outdated(ino, size, fetched_at).await;
     }
 
     /// The bytes between the kernel's size and `size`, if it may have pages of them.
@@ -276,8 +279,13 @@ impl KernelCache {
         (!added.is_empty() && self.state().has_pages(ino, &added)).then_some(added)
     }
 
-    /// Gives the kernel a size before a reply does, which would zero a page. The caller holds no lock.
+    /// Gives the kernel a size before a reply does, which would zero a page. The caller holds no lock of the daemon,
+    /// but that of the kernel's inode, which excludes truncations.
     pub async fn grow_first(&self, ino: u64, size: u64) {
+        self.grow_unless_outdated(ino, size, self.truncations(ino)).await;
+    }
+
+    async fn grow_unless_outdated(&self, ino: u64, size: u64, fetched_at: TruncationCount) {
         match self.with_paged_file(ino, |file| (file.grows_to(size), file.is_behind(size))) {
             Some((true, _)) => {}
             Some((false, true)) => return Box::pin(self.drop_suspects(ino, size)).await,
@@ -287,7 +295,7 @@ impl KernelCache {
         if let Some(added) = self.added_pages(ino, size) {
             Box::pin(self.invalidate_pages(ino, added)).await;
         }
-        Box::pin(self.raise_size(ino, size)).await;
+        Box::pin(self.raise_size(ino, size, fetched_at)).await;
     }
 
     /// Returns when no known reader holds a dropped page with padding below `size`. It waits for no sleeping thread.

@@ -53,21 +53,24 @@ impl HeldSize {
 
 impl KernelCache {
     /// `None` if no handle reads the file's pages.
-    pub async fn hold_size(&self, ino: u64) -> Option<HeldSize> {
+    async fn hold_size(&self, ino: u64) -> Option<HeldSize> {
         self.with_paged_file(ino, |_| ())?;
         Some(HeldSize { turn: self.size_turns.lock(ino).await, ino, lowered: None })
     }
 
-    /// To be called before the kernel is given a larger size.
-    pub(super) async fn announce_size(&self, ino: u64, size: u64) {
-        let _held = self.hold_size(ino).await;
-        self.with_paged_file(ino, |file| file.announced = file.announced.max(size));
+    /// As [`KernelCache::hold_size`], for a truncation that has been executed and still has the file's lock.
+    pub async fn hold_truncated_size(&self, ino: u64) -> Option<HeldSize> {
+        let turn = self.size_turns.lock(ino).await;
+        self.state().inodes.count_truncation(ino);
+        self.with_paged_file(ino, |_| HeldSize { turn, ino, lowered: None })
     }
 
     /// To be called before programs learn this size. The caller may be what keeps the page locked, so the wait is
     /// limited. If the kernel zeroes known bytes after that, the file keeps them and its next sync fails.
     pub(super) async fn outwait_lowerings(&self, ino: u64, size: u64) {
-        let is_pending = || self.with_last_page(ino, |page| page.lowered.iter().any(|own| *own < size));
+        let is_pending = || {
+            self.with_last_page(ino, |page| page.is_stored_into && page.lowered.iter().any(|own| *own < size))
+        };
         let ended = async {
             while is_pending() == Some(true) {
                 sleep(RETRY_PAUSE).await;
@@ -79,13 +82,17 @@ impl KernelCache {
     /// To be called before a `GETATTR` reply with a size that was fetched after `expected`. One that lowers the
     /// kernel's size must not come between a raise and the reply that relies on it.
     pub async fn lower_size(&self, ino: u64, expected: u64, size: u64) -> Option<HeldSize> {
-        self.with_paged_file(ino, |file| file.expected_size()).filter(|known| size < *known)?;
+        let before =
+            self.with_paged_file(ino, |file| (size < file.expected_size()).then_some(file.lowerings.end))??;
         let mut held = Box::pin(self.hold_size(ino)).await?;
         if self.with_paged_file(ino, |file| file.note_found(expected, size)) == Some(false) {
             let _ = self.notifier.invalidate_attributes(ino);
             return None;
         }
-        self.with_paged_file(ino, |file| held.note_lowering(file, size));
+        // Without a lowering, a truncation on this node has had its turn, and makes the kernel ignore this reply.
+        self.with_paged_file(ino, |file| {
+            (file.lowerings.end != before).then(|| held.note_lowering(file, size))
+        })??;
         Some(held)
     }
 

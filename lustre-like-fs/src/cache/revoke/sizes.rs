@@ -1,5 +1,6 @@
 //! Gives the kernel a file's size without waiting to be asked: sendfile(2) and page faults never ask.
 
+use crate::cache::inodes::TruncationCount;
 use crate::cache::{Backend, Cache};
 use crate::host::FileMutex;
 use crate::model::{Attr, Error};
@@ -45,13 +46,15 @@ impl Cache {
     }
 
     async fn update_size(&self, client: &impl Backend, ino: u64) -> Result<(), Error> {
+        let fetched_at = self.kernel.truncations(ino);
         let size = match client.attributes(ino).await {
             Err(Error::Errno(Errno::NOENT)) => return Ok(()),
             attr => attr?.size,
         };
         // A write-back fills the rest of the page at the old end with zeros.
         self.kernel.write_back(ino).await;
-        self.kernel.raise_size(ino, size).await;
+        // A truncation that outdates this size brings a newer one.
+        self.kernel.raise_size(ino, size, fetched_at).await;
         Ok(())
     }
 
@@ -59,16 +62,22 @@ impl Cache {
     /// flight. If the servers do not answer, the size of the latest reply replaces those that have been sent, and the
     /// others wait for [`Cache::make_up_size`].
     pub(super) async fn secure_size(&self, client: &impl Backend, ino: u64) {
+        let fetched_at = self.kernel.truncations(ino);
         let size =
             match timeout(shrinkable(SIZE_WAIT, Duration::ZERO), Box::pin(client.attributes(ino))).await {
                 Ok(Ok(attr)) => attr.size,
                 _ => self.state().inodes.miss_size(ino).unwrap_or(0),
             };
-        self.kernel.raise_size(ino, size).await;
+        self.kernel.raise_size(ino, size, fetched_at).await;
     }
 
     /// Called before a reply with `attr`. Gives the kernel the size that [`Cache::secure_size`] could not get, if any.
-    pub async fn make_up_size(&self, client: &impl Backend, attr: &Attr) -> Result<(), Error> {
+    pub async fn make_up_size(
+        &self,
+        client: &impl Backend,
+        attr: &Attr,
+        fetched_at: TruncationCount,
+    ) -> Result<(), Error> {
         let missed = {
             // An invalidation that comes after this finds the reply's size.
             let inodes = &mut self.state().inodes;
@@ -79,7 +88,13 @@ impl Cache {
             Box::pin(self.update_size(client, attr.ino)).await?;
             self.state().inodes.size_given(attr.ino, missed);
         }
-        self.kernel.prepare_growth(attr).await;
+        self.kernel.prepare_growth(attr, fetched_at).await;
+        // The kernel ignores this reply, but its size may be from another node's write after the truncation.
+        if self.kernel.truncations(attr.ino) != fetched_at
+            && self.kernel.with_paged_file(attr.ino, |file| file.grows_to(attr.size)) == Some(true)
+        {
+            Box::pin(self.update_size(client, attr.ino)).await?;
+        }
         Ok(())
     }
 }

@@ -147,6 +147,32 @@ fn followers_of_a_growing_file_read_no_zeros() {
     }
 }
 
+/// One process keeps rewriting a file that three others keep opening and reading. Prints how many of them have failed.
+const REWRITES: &str = "import os, random, sys, time
+path, dice = '/ssi/rewritten' + sys.argv[2], random.Random(sys.argv[2])
+def rewrite():
+    with open(path, 'wb') as file: file.write(b'x' * dice.randint(1, 9000))
+def read_on():
+    os.close(running); os.set_blocking(ended, False)
+    while True:
+        with open(path, 'rb') as file: file.read(65536)
+        try: os._exit(len(os.read(ended, 1)))
+        except BlockingIOError: time.sleep(dice.random() * 0.0003)
+rewrite()
+ended, running = os.pipe()
+readers = [os.fork() or read_on() for _ in range(3)]
+for _ in range(int(sys.argv[1])): rewrite(); time.sleep(dice.random() * 0.0003)
+os.close(running)
+print(sum(os.waitpid(pid, 0)[1] != 0 for pid in readers), end='')";
+
+#[test]
+fn readers_of_a_file_that_their_own_node_keeps_rewriting_never_fail() {
+    let four = r#"for n in 1 2 3 4; do python3 -c "$0" $1 $n & done; wait"#;
+    let words = ["sh", "-c", four, REWRITES, ssi_tests::scaled("1000", "8000")];
+    let ran = cluster!(2).command(2, &words).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), "0000", "{ran:?}");
+}
+
 #[test]
 fn a_new_mode_reaches_a_node_that_follows_the_growing_file() {
     let cluster = cluster!(2);
