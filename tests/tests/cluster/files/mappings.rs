@@ -155,7 +155,8 @@ fn a_zero_that_is_stored_into_a_new_record_stays_from_the_first_write_back_on() 
 /// A file grows in each of four ways, while threads ask for its size and have it written back. Each new record is
 /// stored into, written back and zeroed at once. Prints how many bytes are wrong.
 const ZEROS_BESIDE_OTHER_REQUESTS: &str = r#"
-import ctypes, mmap, os, threading
+import ctypes, mmap, os, sys, threading
+records = int(sys.argv[1])
 libc = ctypes.CDLL(None)
 libc.mmap.restype = ctypes.c_void_p
 start = mmap.PAGESIZE + 100
@@ -180,7 +181,7 @@ ways = [
     lambda: os.posix_fallocate(file, end, 100),
     lambda: os.ftruncate(file, end + 100),
 ]
-for number in range(400):
+for number in range(records):
     ways[number % 4]()
     ctypes.memset(address + end, ord("x"), 100)
     write_back()
@@ -189,13 +190,14 @@ for number in range(400):
 done.set()
 [thread.join() for thread in threads]
 os.fsync(file)
-wanted = b"x" * start + (b"\0" + b"x" * 99) * 400
+wanted = b"x" * start + (b"\0" + b"x" * 99) * records
 print(sum(a != b for a, b in zip(os.pread(file, 1 << 20, 0), wanted, strict=True)))
 "#;
 
 #[test]
 fn a_zero_stays_however_its_file_has_grown_beside_requests_for_the_size() {
-    let ran = cluster!(2).on(1, &["python3", "-c", ZEROS_BESIDE_OTHER_REQUESTS]);
+    let ran =
+        cluster!(2).on(1, &["python3", "-c", ZEROS_BESIDE_OTHER_REQUESTS, ssi_tests::scaled("200", "400")]);
     assert_eq!(ran.out, "0\n", "{ran:?}");
 }
 
