@@ -52,7 +52,7 @@ impl Session {
     /// `job` has the script's environment, directory and shell in its payload.
     pub(crate) fn new(job: &Job, payload: &crate::JobPayload, limit_mark: Option<u64>) -> Session {
         let mut env = parse(&payload.env);
-        let shell = Some(OsStr::from_bytes(&payload.shell).into()).filter(|_| !payload.shell.is_empty());
+        let shell = (!payload.shell.is_empty()).then(|| OsStr::from_bytes(&payload.shell).into());
         let shell =
             shell.or_else(|| env.get(OsStr::new("SHELL")).cloned()).unwrap_or_else(|| "/bin/sh".into());
         let marker = limit_mark.into_iter().flat_map(crate::mark::limit_command);

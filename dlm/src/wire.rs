@@ -90,8 +90,8 @@ impl Header {
         place[..2].copy_from_slice(&[self.version, KIND_BATCH]);
         place[2..4].copy_from_slice(&flags.to_le_bytes());
         place[4..8].copy_from_slice(&count.to_le_bytes());
-        for (place, number) in place[8..].chunks_exact_mut(8).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (place, number) in place[8..].as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
+            *place = number.to_le_bytes();
         }
     }
 

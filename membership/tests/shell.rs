@@ -69,7 +69,7 @@ fn row(id: u32, incarnation: u64, control: SocketAddr, data: SocketAddr) -> Node
 async fn beat(heartbeat: Heartbeat, observers: HeartbeatAddresses) {
     let socket = UdpSocket::bind(LOCALHOST).unwrap();
     let mut timings = tokio::time::interval(Duration::from_millis(50));
-    for sequence in 0.. {
+    for sequence in 0..u64::MAX {
         timings.tick().await;
         let datagram = Heartbeat { sequence, ..heartbeat }.encode(&KEY, CLUSTER);
         for observer in observers.lock().unwrap().iter() {

@@ -81,8 +81,8 @@ impl GreyImage {
             // One whitespace byte ends the header, and `next_token` has consumed it.
             ("P5", ..=255) => rest.iter().take(count).map(|byte| scaled(usize::from(*byte))).collect(),
             ("P5", _) => {
-                let pairs = rest.chunks_exact(2).take(count);
-                pairs.map(|pair| scaled(usize::from(u16::from_be_bytes([pair[0], pair[1]])))).collect()
+                let pairs = rest.as_chunks::<2>().0.iter().take(count);
+                pairs.map(|pair| scaled(usize::from(u16::from_be_bytes(*pair)))).collect()
             }
             ("P2", _) => {
                 std::iter::from_fn(|| next_token(&mut rest)?.parse().ok()).take(count).map(scaled).collect()

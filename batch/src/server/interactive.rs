@@ -59,7 +59,7 @@ impl<'a> InteractiveClient<'a> {
                 reply
             };
         };
-        self.awaited = Some(number).filter(|_| !job.state().is_final());
+        self.awaited = (!job.state().is_final()).then_some(number);
         if job.state() == State::Running {
             let request = Request::new(number.0, Operation::Environment(RunId::of(job)));
             reply.assignment =

@@ -114,7 +114,7 @@ fn decode(place: &[u8]) -> Option<(Key, [u8; VALUE_BYTES])> {
     let lockspace = Lockspace(u32::from_le_bytes(place[4..NAME].try_into().ok()?));
     let branch = PathDigest(place[BRANCH..VALUE].try_into().ok()?);
     let key = Key { lockspace, name: Name::new(name).ok()?, branch };
-    Some((key, place[VALUE..END].try_into().ok()?)).filter(|_| Key::is_valid_lockspace(lockspace))
+    Key::is_valid_lockspace(lockspace).then_some((key, place[VALUE..END].try_into().ok()?))
 }
 
 #[cfg(test)]

@@ -151,8 +151,8 @@ impl World {
             if self.dead.is_some() && self.actors[node].view == 1 {
                 steps.push(Step::View(node));
             }
-            for from in 0..3 {
-                if !self.channels[from][node].is_empty() {
+            for (from, channels) in self.channels.iter().enumerate() {
+                if !channels[node].is_empty() {
                     steps.push(Step::Arrives(from, node));
                 }
             }

@@ -352,7 +352,7 @@ impl OneSidedOps for VerbsLink {
 
     fn is_stuck(&mut self) -> bool {
         let OperationCounters { done, done_at_last_check, .. } = self.state.operations;
-        self.state.operations.done_at_last_check = Some(done).filter(|_| self.state.send.has_operations());
+        self.state.operations.done_at_last_check = self.state.send.has_operations().then_some(done);
         done_at_last_check == Some(done) && self.state.send.has_operations()
     }
 

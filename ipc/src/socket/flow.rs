@@ -93,7 +93,8 @@ mod tests {
             let (mut outgoing, mut incoming) = (Outgoing::default(), Incoming::default());
             for (number, length) in (0..).zip(lengths) {
                 let message = Bytes::from(vec![number; length]);
-                let offset = Some(outgoing.push(message.clone())).filter(|_| sends_offsets);
+                let offset = outgoing.push(message.clone());
+                let offset = sends_offsets.then_some(offset);
                 prop_assert_eq!(incoming.receive(offset, &message), Ok(true));
                 prop_assert_eq!(incoming.unwritten(), &message);
                 let mut written = Vec::new();

@@ -17,7 +17,9 @@ fn translate(caller: &Caller, map: &str, mut field: &[u8], from: usize, to: usiz
         (field.get_u32_le(), std::fs::read_to_string(format!("/proc/{}/{map}", caller.thread)).ok()?);
     let numbers: Vec<u32> = text.split_ascii_whitespace().filter_map(|word| word.parse().ok()).collect();
     numbers
-        .chunks_exact(3)
+        .as_chunks::<3>()
+        .0
+        .iter()
         .find_map(|row| id.checked_sub(row[from]).filter(|offset| *offset < row[2])?.checked_add(row[to]))
 }
 

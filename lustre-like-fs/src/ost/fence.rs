@@ -28,7 +28,9 @@ impl ChangeGate {
 
     /// Admits a change that has been checked against the snapshots up to `epoch`; `None` if there is a later one.
     pub async fn admit(&self, epoch: u64) -> Option<RwLockReadGuard<'_, ()>> {
-        Some(self.running.read().await).filter(|_| self.is_current(epoch))
+        // The epoch can rise during the wait.
+        let running = self.running.read().await;
+        self.is_current(epoch).then_some(running)
     }
 }
 

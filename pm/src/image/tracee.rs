@@ -378,7 +378,7 @@ impl Tracee {
             set_registers(tid, &registers(tid)?.running(self.scratch, first, first + list.len() as u64))?;
             let position = self.run_to_trap(tid, self.scratch + arch::RUN_LIST.len() as u64)?.list_position();
             let done = self.read(first, position.saturating_sub(first).min(list.len() as u64) as usize)?;
-            for (entry, (_, what)) in done.as_chunks::<8>().0.chunks_exact(8).zip(entries) {
+            for (entry, (_, what)) in done.as_chunks::<8>().0.as_chunks::<8>().0.iter().zip(entries) {
                 let result = u64::from_ne_bytes(entry[7]);
                 results.push(if what.is_empty() { result } else { check(what, result)? });
             }

@@ -43,8 +43,8 @@ impl PendingCall {
         slot[..8].copy_from_slice(&self.id.to_le_bytes());
         slot[8..12].copy_from_slice(&self.nr.to_le_bytes());
         slot[12..16].copy_from_slice(&self.pid.to_le_bytes());
-        for (place, arg) in slot[16..].chunks_exact_mut(8).zip(self.args) {
-            place.copy_from_slice(&arg.to_le_bytes());
+        for (place, arg) in slot[16..].as_chunks_mut::<8>().0.iter_mut().zip(self.args) {
+            *place = arg.to_le_bytes();
         }
         slot
     }
@@ -101,7 +101,7 @@ impl PendingCalls {
             }
             filled += n;
         }
-        let slots = (0..).zip(table[..filled].chunks_exact(SLOT_BYTES));
+        let slots = (0..).zip(table[..filled].as_chunks::<SLOT_BYTES>().0);
         Ok(slots.filter_map(|(place, slot)| PendingCall::decode(place, slot)).collect())
     }
 

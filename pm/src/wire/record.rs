@@ -43,8 +43,10 @@ impl SignalRecord {
         bytes[..2].copy_from_slice(&number.to_le_bytes());
         bytes[2..4].copy_from_slice(&flags.to_le_bytes());
         bytes[4..8].copy_from_slice(&code.to_le_bytes());
-        for (place, word) in bytes[8..20].chunks_exact_mut(4).zip([sender, sender_uid, sender_euid]) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (place, word) in
+            bytes[8..20].as_chunks_mut::<4>().0.iter_mut().zip([sender, sender_uid, sender_euid])
+        {
+            *place = word.to_le_bytes();
         }
         bytes[24..].copy_from_slice(&value.to_le_bytes());
         bytes

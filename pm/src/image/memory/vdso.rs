@@ -46,12 +46,13 @@ fn functions(elf: &[u8]) -> Option<BTreeMap<&[u8], usize>> {
         let field = bytes.get(offset..)?.get(..length)?;
         Some(field.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte)))
     };
-    let headers = elf.get(number(elf, 0x28, 8)? as usize..)?.chunks_exact(SECTION_BYTES);
-    let headers: Vec<&[u8]> = headers.take(number(elf, 0x3c, 2)? as usize).collect();
+    let headers = elf.get(number(elf, 0x28, 8)? as usize..)?.as_chunks::<SECTION_BYTES>().0.iter();
+    let headers: Vec<&[u8]> =
+        headers.take(number(elf, 0x3c, 2)? as usize).map(|header| &header[..]).collect();
     let content = |header| elf.get(number(header, 24, 8)? as usize..)?.get(..number(header, 32, 8)? as usize);
     let table = *headers.iter().find(|header| number(header, 4, 4) == Some(SYMBOL_TABLE))?;
     let (names, mut found) = (content(headers.get(number(table, 40, 4)? as usize)?)?, BTreeMap::new());
-    for symbol in content(table)?.chunks_exact(SYMBOL_BYTES) {
+    for symbol in content(table)?.as_chunks::<SYMBOL_BYTES>().0 {
         if number(symbol, 4, 1)? & 0xf == FUNCTION && number(symbol, 6, 2)? != 0 {
             let name = names.get(number(symbol, 0, 4)? as usize..)?.split(|byte| *byte == 0).next()?;
             found.insert(name, number(symbol, 8, 8)? as usize);

@@ -217,8 +217,8 @@ pub fn timers(process: Process) -> Result<Vec<Timer>, Error> {
     let text = process.text("timers")?;
     let entries = text.split("ID: ").collect::<Vec<_>>();
     // "ID: " also ends "ClockID: ", so each timer takes two entries.
-    let parse = |pair: &[&str]| parse_timer(&StatusFile(format!("ID: {}ID: {}", pair[0], pair[1])));
-    let timers: Option<Vec<Timer>> = entries[1..].chunks_exact(2).map(parse).collect();
+    let parse = |pair: &[&str; 2]| parse_timer(&StatusFile(format!("ID: {}ID: {}", pair[0], pair[1])));
+    let timers: Option<Vec<Timer>> = entries[1..].as_chunks().0.iter().map(parse).collect();
     let mut timers = timers
         .ok_or_else(|| Error::refused("it has a timer on another process's or a thread's CPU clock"))?;
     timers.sort_by_key(|timer| timer.id);

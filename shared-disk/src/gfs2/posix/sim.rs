@@ -44,7 +44,7 @@ impl Machine {
             Some(_) => return,
             None => request(slot, kind, owner, (a.min(b), a.max(b)), random.one_in(2)),
         };
-        let asked = Some(new.lock.is_exclusive).filter(|_| !matches!(new.kind, Kind::Unlock | Kind::Close));
+        let asked = (!matches!(new.kind, Kind::Unlock | Kind::Close)).then_some(new.lock.is_exclusive);
         self.bytes(new.lock).iter_mut().for_each(|byte| *byte = asked.min(*byte));
         self.pending.push(new);
     }

@@ -38,7 +38,7 @@ fn fstab(status: &ShareStatus) -> String {
 
 /// Why a share is failing, if it is.
 fn reason(sockets: &SocketPaths, status: &ShareStatus) -> Option<String> {
-    let service = Some(&status.service).filter(|_| status.is_failing())?;
+    let service = status.is_failing().then_some(&status.service)?;
     let last_words = super::last_words(sockets, service).map(|words| format!("; {words}"));
     Some(printable(&service.reason) + &last_words.unwrap_or_default())
 }
