@@ -86,7 +86,8 @@ pub fn build_node(cache: &Path) -> Result<PathBuf, Error> {
     })?;
     let build = cache.join("build");
     fs::create_dir_all(&build).map_err(Error::io(format!("make {}", build.display())))?;
-    cargo("build -p node --bins --target")
+    // Debian's compiler lags behind `rust-version`, but its library for aarch64 needs no rustup.
+    cargo("build --ignore-rust-version -p node --bins --target")
         .args([TARGET, "--target-dir"])
         .args([&build])
         .env("RUSTC", toolchain.join("usr/bin/rustc"))
