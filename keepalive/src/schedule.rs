@@ -1,7 +1,8 @@
 //! Cron schedules, in the machine's time zone. Times are seconds since 1970.
 
 use chrono::{DateTime, Datelike, Local, NaiveDate, TimeZone};
-use croner::Cron;
+use croner::parser::{CronParser, Year};
+use croner::{Cron, Weekday};
 use std::time::SystemTime;
 
 /// Dates and weekdays repeat after 28 years.
@@ -24,28 +25,41 @@ fn parse(schedule: &str) -> Result<Cron, String> {
         return Err("it has characters outside ASCII".into());
     }
     let fields: Vec<&str> = schedule.split_whitespace().collect();
-    let mut cron = match fields[..] {
-        ["@reboot"] => {
-            return Err("@reboot has no due time, and an ordinary service starts with the cluster".into());
-        }
-        ["@midnight"] => Cron::new("@daily"),
-        _ => Cron::new(schedule),
-    };
-    // In crontab(5), either of the two day fields is enough only if neither begins with a star.
-    if matches!(fields[..], [.., day, _, weekday] if day.starts_with('*') || weekday.starts_with('*')) {
-        cron.with_dom_and_dow();
+    if fields == ["@reboot"] {
+        return Err("@reboot has no due time, and an ordinary service starts with the cluster".into());
     }
-    let cron = cron.with_seconds_optional().parse();
+    // In crontab(5), either of the two day fields is enough only if neither begins with a star.
+    let needs_both =
+        matches!(fields[..], [.., day, _, weekday] if day.starts_with('*') || weekday.starts_with('*'));
+    let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true).dom_and_dow(needs_both);
+    let cron = parser.build().parse(&in_standard_form(&fields));
     let cron = cron.map_err(|error| error.to_string().trim_end_matches('.').to_owned())?;
     if is_ever_due(&cron) { Ok(cron) } else { Err("it is never due".into()) }
+}
+
+/// Rewrites the forms that stored schedules may have, and that the parser would refuse or read differently: `?` in any
+/// field, empty entries of a list, and a step from a weekday, which goes on to Sunday.
+fn in_standard_form(fields: &[&str]) -> String {
+    let rewrite = |(index, field): (usize, &&str)| {
+        let is_weekday = index + 1 == fields.len();
+        let entries = field.split(',').filter(|entry| !entry.is_empty()).map(|entry| entry.replace('?', "*"));
+        let entries = entries.map(|entry| match entry.split_once('/') {
+            Some((from, step)) if is_weekday && !from.contains(['*', '-']) => format!("{from}-7/{step}"),
+            _ => entry,
+        });
+        // A field that vanished would shift the others.
+        entries.reduce(|list, entry| format!("{list},{entry}")).unwrap_or_else(|| (*field).to_owned())
+    };
+    fields.iter().enumerate().map(rewrite).collect::<Vec<_>>().join(" ")
 }
 
 /// Without this check, the search for a due time would go on to the year 5000, and in the worst case minute by minute.
 fn is_ever_due(cron: &Cron) -> bool {
     let pattern = &cron.pattern;
     let matches = |day: NaiveDate| {
+        let weekday = Weekday::from_days_from_sunday(day.weekday().num_days_from_sunday());
         pattern.month_match(day.month()).unwrap_or(false)
-            && pattern.day_match(day.year(), day.month(), day.day()).unwrap_or(false)
+            && pattern.day_match(day.year(), day.month(), day.day(), weekday).unwrap_or(false)
     };
     (0..60).any(|second| pattern.second_match(second).unwrap_or(false))
         && (0..60).any(|minute| pattern.minute_match(minute).unwrap_or(false))
@@ -131,6 +145,24 @@ mod tests {
         assert_eq!(next("0 9 29 * 5"), "2026-12-29 09:00:00");
         assert_eq!(next("@midnight"), next("0 0 * * *"));
         assert!(check("@reboot").is_err());
+    }
+
+    #[test]
+    fn the_loose_forms_of_stored_schedules_keep_their_times() {
+        let times = |schedule| {
+            let all = std::iter::successors(Some(1_800_000_000), |after| next_due(schedule, *after));
+            all.take(12).collect::<Vec<_>>()
+        };
+        for (loose, plain) in [
+            ("? 9 * * ?", "* 9 * * *"),
+            ("5/20 * * * *", "5,25,45 * * * *"),
+            ("0 ,9,,17, * * *", "0 9,17 * * *"),
+            ("0 9 * * 5/2", "0 9 * * fri,sun"),
+            ("0 9 * * mon/3", "0 9 * * 0,1,4"),
+        ] {
+            assert_eq!((times(loose), times(plain).len()), (times(plain), 12), "{loose}");
+        }
+        assert!(check("0 , 9 * * *").is_err() && check("0 0 9 * * * 2030").is_err());
     }
 
     #[test]

@@ -146,6 +146,10 @@ fn explain<'a>(situation: &Situation<'a>, entry: &'a Entry) -> (ServiceState, St
     let is_allowed = |node: &&Node| service.definition.allows(node.node_id());
     if !situation.free_nodes(entry).is_empty() {
         let is_cron = service.definition.program.cron.is_some();
+        // An earlier release may have accepted the schedule.
+        if let Some(Err(why)) = entry.service.definition.program.cron.as_deref().map(schedule::check) {
+            return (Blocked, format!("its schedule must be corrected: {why}"));
+        }
         return if is_cron { (Scheduled, String::new()) } else { (Starting, "being placed".into()) };
     }
     if let Some(node) = situation.newcomers().find(is_allowed) {
@@ -180,4 +184,35 @@ fn summarize(mut parts: Vec<String>) -> String {
         parts.push(format!("and {more} more"));
     }
     parts.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::change::{self, Caller};
+    use crate::model::{Service, State};
+    use crate::wire::Define;
+    use crate::{Definition, Program};
+
+    #[test]
+    fn a_stored_schedule_that_is_now_refused_blocks_its_service() {
+        let (mut records, view) = (records::Records::default(), membership::View::default());
+        let program = Program { cron: Some("0 9 15W * *".into()), ..Program::new(vec!["x".into()]) };
+        let request =
+            Define { services: [("a".into(), Definition::new(program))].into(), may_replace: false };
+        let root = Caller { uid: 0, gid: 0, is_administrator: true };
+        let defined = change::define(&Situation::new(&State::decode(&records), &view), root, &request, 0);
+        records.commit(&defined.unwrap()).unwrap();
+        let mut state = State::decode(&records);
+        let of =
+            |state: &State| status(&Situation::new(state, &view), &state.entries["a"], 0, schedule::next_due);
+        assert_eq!(of(&state).state(), ServiceState::Scheduled);
+        let mut transaction = records::Transaction::default();
+        let loosen = |service: &mut Service| service.definition.program.cron = Some("0 9 15W5 * *".into());
+        state.entries["a"].service.update(&mut transaction, loosen);
+        records.commit(&transaction).unwrap();
+        state = State::decode(&records);
+        assert_eq!(of(&state).state(), ServiceState::Blocked);
+        assert!(of(&state).reason.starts_with("its schedule must be corrected"));
+    }
 }
