@@ -134,6 +134,10 @@ fn explain<'a>(situation: &Situation<'a>, entry: &'a Entry) -> (ServiceState, St
     if situation.missing(entry) == 0 && !live.is_empty() {
         return (Running, String::new());
     }
+    // An earlier release may have accepted the schedule.
+    if let Some(Err(why)) = service.definition.program.cron.as_deref().map(schedule::check) {
+        return (Blocked, format!("its schedule must be corrected: {why}"));
+    }
     if let Some(name) = situation.awaited(entry) {
         let what =
             if situation.state.entries.contains_key(name) { "is not running" } else { "does not exist" };
@@ -146,10 +150,6 @@ fn explain<'a>(situation: &Situation<'a>, entry: &'a Entry) -> (ServiceState, St
     let is_allowed = |node: &&Node| service.definition.allows(node.node_id());
     if !situation.free_nodes(entry).is_empty() {
         let is_cron = service.definition.program.cron.is_some();
-        // An earlier release may have accepted the schedule.
-        if let Some(Err(why)) = entry.service.definition.program.cron.as_deref().map(schedule::check) {
-            return (Blocked, format!("its schedule must be corrected: {why}"));
-        }
         return if is_cron { (Scheduled, String::new()) } else { (Starting, "being placed".into()) };
     }
     if let Some(node) = situation.newcomers().find(is_allowed) {
@@ -206,7 +206,7 @@ mod tests {
         let mut state = State::decode(&records);
         let of =
             |state: &State| status(&Situation::new(state, &view), &state.entries["a"], 0, schedule::next_due);
-        assert_eq!(of(&state).state(), ServiceState::Scheduled);
+        assert!(of(&state).reason.starts_with("no node can take it"));
         let mut transaction = records::Transaction::default();
         let loosen = |service: &mut Service| service.definition.program.cron = Some("0 9 15W5 * *".into());
         state.entries["a"].service.update(&mut transaction, loosen);
