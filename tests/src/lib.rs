@@ -60,10 +60,17 @@ pub struct CommandOutput {
 
 /// The `ssi` binary under test: built beside the test binaries.
 pub fn ssi_binary() -> PathBuf {
-    // We are target/PROFILE/NAME or target/PROFILE/deps/NAME.
+    // We are in target/PROFILE, or somewhere below it.
     let own = std::env::current_exe().expect("a test has a path");
-    let mut beside = own.ancestors().skip(1).take(2).map(|dir| dir.join("ssi"));
-    beside.find(|path| path.exists()).expect("`ssi` is built first: cargo build -p node")
+    let mut beside = own.ancestors().skip(1).map(|dir| dir.join("ssi"));
+    beside.find(|path| path.is_file()).expect("`ssi` is built first: cargo build -p node")
+}
+
+/// The `libssi.so` under test, which lies beside `ssi`.
+pub fn libssi() -> PathBuf {
+    let library = ssi_binary().with_file_name("libssi.so");
+    assert!(library.exists(), "{} is built first: cargo build -p libssi", library.display());
+    library
 }
 
 /// The reason why this machine cannot run a local cluster, if any. The test then prints it and is skipped.

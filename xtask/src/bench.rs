@@ -21,7 +21,7 @@ const AREAS: [&str; 11] = [
     "fabric",
 ];
 /// Must enable the same features of all dependencies as the builds of `demo` and `install`, or cargo compiles everything again.
-pub const BUILD: &str = "build --release --package node --package ssi-benches";
+pub const BUILD: &str = "build --release --package node --package libssi --package ssi-benches";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {

@@ -23,9 +23,9 @@ pub fn built(name: &str) -> Result<PathBuf, Error> {
 
 /// Cargo's target directory.
 pub fn target() -> Result<PathBuf, Error> {
-    // Programs are in target/debug or target/release, and test binaries one level deeper.
+    // Programs are in target/debug or target/release, and test binaries somewhere below.
     let own = built("")?;
-    let profile = own.ancestors().find(|path| path.join("deps").is_dir());
+    let profile = own.ancestors().find(|path| path.join(".cargo-lock").exists());
     profile
         .and_then(Path::parent)
         .map(Path::to_path_buf)

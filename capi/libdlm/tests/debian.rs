@@ -71,12 +71,13 @@ fn errors(ended: &Output) -> String {
     String::from_utf8_lossy(&ended.stderr).into_owned()
 }
 
-/// The library that cargo has built for this test.
+/// The library in target/PROFILE, where `cargo build` puts it.
 fn built(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let library = test.with_file_name(format!("lib{name}.so"));
-    assert!(library.exists(), "cargo has built no {}", library.display());
-    library
+    let mut places = test.ancestors().map(|directory| directory.join(format!("lib{name}.so")));
+    places
+        .find(|path| path.exists())
+        .expect("the libraries are built first: cargo build -p libdlm -p libdlm_lt")
 }
 
 /// A standalone lock manager, on a thread that stops on drop.
@@ -171,8 +172,8 @@ fn the_next_holder_learns_that_the_last_one_died() {
 /// Finds Debian's `dlm_tool` and its library directory. It is installed, or unpacked under cargo's target because its package
 /// starts a daemon.
 fn dlm_tool() -> Option<(PathBuf, PathBuf)> {
-    let test = std::env::current_exe().unwrap();
-    let target = test.ancestors().nth(3).expect("the test is in target/PROFILE/deps");
+    let library = built("libdlm");
+    let target = library.ancestors().nth(2).expect("the library is in target/PROFILE");
     let roots = [Path::new("/"), &target.join("debian")];
     let place = |root: &&Path| (root.join("usr/sbin/dlm_tool"), root.join("usr/lib/x86_64-linux-gnu"));
     roots.iter().map(place).find(|(tool, _)| tool.exists())

@@ -18,12 +18,11 @@ fn crate_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The library that cargo has built for this test.
+/// The library in target/PROFILE, where `cargo build` puts it.
 fn built() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let library = test.with_file_name("libssi.so");
-    assert!(library.exists(), "cargo has built no {}", library.display());
-    library
+    let library = test.ancestors().map(|directory| directory.join("libssi.so")).find(|path| path.exists());
+    library.expect("the library is built first: cargo build -p libssi")
 }
 
 impl Fixture {

@@ -16,8 +16,7 @@ fn program() -> Option<tempfile::TempDir> {
         return None;
     }
     let dir = tempfile::Builder::new().prefix("ssi-api").tempdir().unwrap();
-    let library = std::env::current_exe().unwrap().with_file_name("libssi.so");
-    assert!(library.exists(), "cargo has built no {}", library.display());
+    let library = ssi_tests::libssi();
     for name in ["libssi.so", "libssi.so.1"] {
         std::os::unix::fs::symlink(&library, dir.path().join(name)).unwrap();
     }

@@ -22,10 +22,10 @@ const SOURCE_VARIABLE: &str = "SSI_TEST_SOURCE";
 /// the user gets subordinate ids. Exit code 99: the set-up is impossible here.
 const BECOME: &str = r#"
 set -e
-mkdir -p "$1/source" "$1/built/deps" "$1/home" "$1/dev"
+mkdir -p "$1/source" "$1/built" "$1/home" "$1/dev"
 # The clone may be closed to other users.
 (cd "$2"; cp -R --parents capi/libssi/include tests/tests/cluster "$1/source")
-(cd "$3"; cp --parents ssi ssi-quick deps/libssi.so "$4" "$1/built")
+(cd "$3"; cp --parents ssi ssi-quick libssi.so "$4" "$1/built")
 chmod -R go+rX "$1"
 if [ "$(stat -c %a /dev/fuse)" != 666 ]; then
     mount -t tmpfs -o mode=755 none "$1/dev" && mknod -m 666 "$1/dev/fuse" c 10 229 && mount --bind "$1/dev/fuse" /dev/fuse || exit 99
@@ -231,7 +231,7 @@ fn jobs(cluster: &Cluster) {
 /// A C program with libssi, on the host and in a view.
 fn programs(cluster: &Cluster) {
     let here = sources();
-    let library = std::env::current_exe().unwrap().with_file_name("libssi.so");
+    let library = ssi_tests::libssi();
     let dir = tempfile::Builder::new().prefix("ssi-api").tempdir().unwrap();
     for name in ["libssi.so", "libssi.so.1"] {
         std::os::unix::fs::symlink(&library, dir.path().join(name)).unwrap();

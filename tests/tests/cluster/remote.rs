@@ -21,7 +21,7 @@ fn programs(names: &[&str]) -> Option<tempfile::TempDir> {
     let dir = tempfile::Builder::new().prefix("ssi-remote").tempdir().unwrap();
     // Other users run these programs too.
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
-    let library = std::env::current_exe().unwrap().with_file_name("libssi.so");
+    let library = ssi_tests::libssi();
     for name in ["libssi.so", "libssi.so.1"] {
         std::fs::copy(&library, dir.path().join(name)).unwrap();
     }

@@ -32,7 +32,15 @@ impl Compiler {
             let name = message["target"]["name"].as_str()?.replace('-', "_");
             (is_library && file.ends_with(".rmeta")).then(|| (name, PathBuf::from(file)))
         };
-        Self::new(&messages.lines().filter_map(library).collect::<Vec<_>>(), scratch)
+        // Each crate has a directory of its own, and rustc must also find the macros that the libraries use.
+        let macros = |line: &str| {
+            let message: Value = serde_json::from_str(line).ok()?;
+            let directory = Path::new(message["filenames"][0].as_str()?).parent()?;
+            let is_macro = message["target"]["crate_types"][0] == "proc-macro";
+            is_macro.then(|| format!("-Ldependency={}", directory.display()))
+        };
+        let compiler = Self::new(&messages.lines().filter_map(library).collect::<Vec<_>>(), scratch)?;
+        Ok(Self { rustc: compiler.rustc.args(messages.lines().filter_map(macros)), ..compiler })
     }
 
     /// Uses these crates, each with its metadata file, and writes its own files into `scratch`.

@@ -37,12 +37,8 @@ fn rexec(cluster: &Cluster) -> Result<(), Error> {
 
 /// Compiles rexec.c in `dir`. `None` if there is no compiler.
 fn compile(dir: &Path) -> Result<Option<String>, Error> {
-    let own = std::env::current_exe()?;
-    let beside = own.parent().ok_or("a program has a directory")?;
-    let library = [beside.join("deps/libssi.so"), beside.join("libssi.so")];
-    let library = library.iter().find(|path| path.exists()).ok_or("libssi.so is built with the tests")?;
     for name in ["libssi.so", "libssi.so.1"] {
-        std::fs::copy(library, dir.join(name))?;
+        std::fs::copy(ssi_tests::libssi(), dir.join(name))?;
     }
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let program = dir.join("rexec");
