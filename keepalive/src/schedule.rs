@@ -8,6 +8,15 @@ use std::time::SystemTime;
 /// Dates and weekdays repeat after 28 years.
 const CALENDAR_CYCLE_DAYS: usize = 28 * 366;
 const DAY: i64 = 86_400;
+/// The name and the values of each field.
+const FIELDS: [(&str, &str); 6] = [
+    ("second", "0-59"),
+    ("minute", "0-59"),
+    ("hour", "0-23"),
+    ("day of the month", "1-31"),
+    ("month", "1-12 or jan-dec"),
+    ("day of the week", "0-7 or sun-sat"),
+];
 
 /// A time zone's offset from UTC at a given time, in seconds.
 type Zone = fn(i64) -> i64;
@@ -32,9 +41,26 @@ fn parse(schedule: &str) -> Result<Cron, String> {
     let needs_both =
         matches!(fields[..], [.., day, _, weekday] if day.starts_with('*') || weekday.starts_with('*'));
     let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true).dom_and_dow(needs_both);
-    let cron = parser.build().parse(&in_standard_form(&fields));
-    let cron = cron.map_err(|error| error.to_string().trim_end_matches('.').to_owned())?;
+    let parser = parser.build();
+    let cron = parser.parse(&in_standard_form(&fields)).map_err(|_| first_mistake(&parser, &fields))?;
     if is_ever_due(&cron) { Ok(cron) } else { Err("it is never due".into()) }
+}
+
+/// Names the field that the parser refuses, which its own errors do not.
+fn first_mistake(parser: &CronParser, fields: &[&str]) -> String {
+    if !matches!(fields.len(), 5 | 6) {
+        return "it does not have five or six fields, and is not a name such as @daily".into();
+    }
+    let is_refused = |index: &usize| {
+        let mut alone = vec!["*"; fields.len()];
+        alone[*index] = fields[*index];
+        parser.parse(&in_standard_form(&alone)).is_err()
+    };
+    let Some(index) = (0..fields.len()).find(is_refused) else {
+        return "its fields do not fit together".into();
+    };
+    let (name, values) = FIELDS[index + FIELDS.len() - fields.len()];
+    format!("the {name} {:?} is not a value, an ascending range, a step or a list of {values}", fields[index])
 }
 
 /// Rewrites the forms that stored schedules may have, and that the parser would refuse or read differently: `?` in any
@@ -134,6 +160,19 @@ mod tests {
         assert_eq!([check("@daily"), check("0 0 29 2 *")], [Ok(()), Ok(())]);
         for bad in ["", "* * *", "61 * * * *", "0 0 30 2 *", "*/0 * * * *"] {
             assert!(check(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_field() {
+        for (bad, start) in [
+            ("60 * * * *", r#"the minute "60""#),
+            ("60 * * * * *", r#"the second "60""#),
+            ("0 22-2 * * *", r#"the hour "22-2""#),
+            ("0 0 * * monday", r#"the day of the week "monday""#),
+            ("@every 5m", "it does not have five or six fields"),
+        ] {
+            assert!(check(bad).unwrap_err().starts_with(start), "{:?}", check(bad));
         }
     }
 
