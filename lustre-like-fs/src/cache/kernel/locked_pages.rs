@@ -67,6 +67,12 @@ impl KernelCache {
         LockedPage { kernel: self.clone(), page: Page { ino, bytes } }
     }
 
+    /// Returns when the page with this byte is known to be locked and to hold no data.
+    pub(super) async fn await_invalid_page(&self, ino: u64, byte: u64) {
+        let has_byte = |page: &Page| page.ino == ino && page.bytes.contains(&byte);
+        let _ = self.locked_pages.0.subscribe().wait_for(|all| all.iter().any(has_byte)).await;
+    }
+
     /// Returns when the pages are gone, and the write-backs of their stores are answered.
     pub async fn invalidate_pages(&self, ino: u64, range: Range<u64>) {
         let mut locked = self.locked_pages.0.subscribe();

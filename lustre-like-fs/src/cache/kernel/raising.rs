@@ -66,6 +66,11 @@ impl KernelCache {
 
     async fn notify_of_size(&self, ino: u64, size: NonZeroU64, fetched_at: TruncationCount) {
         let Some(turn) = self.turn_to_raise(ino, fetched_at).await else { return };
+        self.notify_in_turn(ino, size, Some(turn)).await;
+    }
+
+    /// Returns when the kernel has taken the size. That needs no page which a waiting fill keeps locked.
+    pub(super) async fn notify_in_turn(&self, ino: u64, size: NonZeroU64, turn: Option<OwnedMutexGuard<()>>) {
         self.state().inodes.note_growth(ino, size.get());
         let child = Arc::new(AtomicU32::new(0));
         let pid = child.clone();
@@ -75,6 +80,10 @@ impl KernelCache {
             () = &mut raised => return,
             () = outwait_child(&child) => drop(turn),
         }
-        raised.await;
+        tokio::select! {
+            biased;
+            () = raised => {}
+            () = self.await_invalid_page(ino, size.get() - 1) => {}
+        }
     }
 }

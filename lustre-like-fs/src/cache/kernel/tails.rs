@@ -9,6 +9,7 @@ use super::KernelCache;
 use super::last_page::{LastPage, SuspectBytes};
 use super::locked_pages::INVALIDATION_WAIT;
 use crate::host::page_bytes;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -80,7 +81,10 @@ impl KernelCache {
                 return false;
             }
         }
-        self.raise_through(ino, tail.end - 1..tail.end).await;
+        if let Some(size) = NonZeroU64::new(tail.end) {
+            self.notify_in_turn(ino, size, None).await;
+            self.with_last_page(ino, |page| page.note_raised(tail.end));
+        }
         self.invalidate_pages(ino, tail).await;
         true
     }
