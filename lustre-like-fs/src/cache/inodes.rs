@@ -10,6 +10,21 @@ use std::collections::HashMap;
 #[derive(Clone, Copy, Default, PartialEq)]
 pub struct TruncationCount(u32);
 
+/// A file's latest append, which may give the kernel a size beyond the file's end. The kernel runs one append of a file at a time.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Overshoot {
+    /// The next append can arrive before this one's reply is known to have been sent.
+    pub number: u64,
+    /// The kernel's size after it.
+    pub size: u64,
+    /// `None` outside the mount's pid namespace.
+    pub thread: Option<u32>,
+    pub is_answered: bool,
+    /// It has gone where the kernel expects it, so only a later truncation makes it overshoot. A fill that has begun
+    /// to read before it must not mistake it for that.
+    pub is_in_place: bool,
+}
+
 #[derive(Clone, Copy, Default)]
 struct KernelInode {
     /// The FUSE lookup count: replies with this inode that the kernel has not forgotten.
@@ -26,6 +41,7 @@ struct KernelInode {
     /// How many invalidations have run without the file's size, since the kernel was last given it.
     missed_sizes: u32,
     truncations: TruncationCount,
+    overshoot: Option<Overshoot>,
     /// This daemon has seen pages of the file being filled or written.
     has_had_pages: bool,
     /// A job has removed the directory, and no lookup has found it since.
@@ -69,6 +85,14 @@ impl KernelInodes {
 
     pub fn truncations(&self, ino: u64) -> TruncationCount {
         self.0.get(&ino).map(|known| known.truncations).unwrap_or_default()
+    }
+
+    pub(super) fn overshoot(&self, ino: u64) -> Option<Overshoot> {
+        self.0.get(&ino)?.overshoot
+    }
+
+    pub(super) fn change_overshoot(&mut self, ino: u64, change: impl FnOnce(&mut Option<Overshoot>)) {
+        self.0.entry(ino).and_modify(|known| change(&mut known.overshoot));
     }
 
     /// Whether the lookup that has just been counted is the only one.

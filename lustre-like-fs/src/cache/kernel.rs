@@ -4,6 +4,7 @@ pub mod growth;
 pub mod imposed_sizes;
 pub mod last_page;
 mod locked_pages;
+pub mod overshoots;
 pub mod queued_pages;
 mod raising;
 mod tails;
@@ -29,19 +30,21 @@ pub struct KernelCache {
     background: queued_pages::BackgroundRequests,
     locked_pages: locked_pages::LockedPages,
     paged_files: Mutex<HashMap<u64, growth::PagedFile>>,
+    pauses: overshoots::WantedPauses,
     size_turns: crate::host::FileMutex,
     pub unmappings: unmappings::Unmappings,
 }
 
 impl KernelCache {
     pub(super) fn new(state: Arc<Mutex<CacheState>>, notifier: fuse::Notifier) -> Arc<KernelCache> {
-        let (background, locked_pages, paged_files, size_turns, unmappings) = Default::default();
+        let (background, locked_pages, paged_files, pauses, size_turns, unmappings) = Default::default();
         Arc::new(KernelCache {
             state,
             notifier,
             background,
             locked_pages,
             paged_files,
+            pauses,
             size_turns,
             unmappings,
         })

@@ -75,6 +75,12 @@ impl RequestTask {
     }
 
     pub(super) async fn setattr(&self, set: fuse::SetAttr) -> ReplyResult {
+        if let Some(cache) = self.client().cache().filter(|_| super::shrinking::is_pause(&set)) {
+            let _parked = self.pending.park();
+            Box::pin(cache.kernel.outwait_pauses(self.header.nodeid)).await;
+            // A reply with attributes would impose their size, which may be outdated by then.
+            return Err(Errno::CANCELED.into());
+        }
         let time = |time: fuse::SetTime| match time {
             fuse::SetTime::Now => SetTime { now: true, at: 0 },
             fuse::SetTime::At(at) => {

@@ -6,8 +6,9 @@ use fuse::{CallReader, ThreadCall, ThreadStatus};
 use futures_util::future::BoxFuture;
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
-use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, StatxTimestamp, statx};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, StatxTimestamp, statx};
 use rustix::io::Errno;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
@@ -91,15 +92,31 @@ pub(super) fn has_group(processes: &dyn ProcessAccess, thread: u32, gid: u32) ->
 /// A link to an inode that the thread has open, or as its working directory, and the kernel's cached attributes.
 /// Blocks, but sends no request to the mount.
 pub(super) fn held_inode(processes: &dyn ProcessAccess, thread: u32, ino: u64) -> Option<(PathBuf, Statx)> {
-    let cached = |path: &Path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok();
-    let (root, task) = (cached(&processes.mount_point()?)?, processes.procfs().join(thread.to_string()));
+    let root = cached(&processes.mount_point()?)?;
+    held_by(&processes.procfs().join(thread.to_string()), &root, ino)
+}
+
+/// Opens such a link with `O_PATH`, unless it leads to another file by now. Sends no request to the mount.
+pub(super) fn pin(link: &Path, found: &Statx) -> Option<OwnedFd> {
+    let file = rustix::fs::open(link, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let stat = statx(&file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+    is_inode(&stat, found, found.stx_ino).then_some(file)
+}
+
+fn cached(path: &Path) -> Option<Statx> {
+    statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok()
+}
+
+/// Whether `stat` is of the inode `ino` in the filesystem of `other`.
+fn is_inode(stat: &Statx, other: &Statx, ino: u64) -> bool {
+    (stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino) == (other.stx_dev_major, other.stx_dev_minor, ino)
+}
+
+fn held_by(task: &Path, root: &Statx, ino: u64) -> Option<(PathBuf, Statx)> {
     let descriptors = std::fs::read_dir(task.join("fd")).ok()?.flatten().map(|entry| entry.path());
     let mut held =
         descriptors.chain([task.join("cwd")]).filter_map(|path| cached(&path).map(|stat| (path, stat)));
-    held.find(|(_, stat)| {
-        (stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino)
-            == (root.stx_dev_major, root.stx_dev_minor, ino)
-    })
+    held.find(|(_, stat)| is_inode(stat, root, ino))
 }
 
 /// The attributes of a [`held_inode`].

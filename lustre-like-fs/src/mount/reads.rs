@@ -47,13 +47,11 @@ impl RequestTask {
                 if length.max(1) + crate::host::page_bytes() as usize <= size as usize {
                     return Err(rustix::io::Errno::STALE.into());
                 }
-                if let Some(descriptor) =
-                    SizeCorrection::oversized_descriptor(self.requester(), offset + length as u64).await
-                {
+                if let Some(obstacle) = correction.obstacle(self.requester(), offset + length as u64).await {
                     drop((lock, pieces));
                     self.requester()
                         .with_paged_file(|file| file.note_waiting_fill(offset..offset + length as u64));
-                    Box::pin(correction.correct_size(self.requester(), descriptor)).await?;
+                    Box::pin(correction.correct_size(self.requester(), obstacle, &range)).await?;
                     continue;
                 }
                 if handle & WRITING_HANDLE != 0
@@ -132,6 +130,7 @@ impl RequestTask {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             let failure = cache.state().failure_while_open(ino, super::open::opened_by(handle));
             failure.filter(|_| handle & WRITING_HANDLE != 0).map_or(Ok(()), Err)?;
+            cache.kernel.begin_fill(ino);
             cache.state().fill_pages(ino, rest.clone(), self.requester().thread());
             fill = (!has_canary!(FillsWithOldData)).then(|| self.mount.refills.begin_fill(ino, rest.clone()));
         }

@@ -3,11 +3,17 @@
 //! The kernel pads a short reply with zeros, and takes its end as the size only if nothing has touched the attributes
 //! since the request. No notification lowers a size, so a child process calls stat(2). It waits for the locked page
 //! after it has stored the size, and cannot be killed meanwhile, which is why no thread of the daemon does this.
+//!
+//! An append that is in flight brings the old size back, and the next one starts from that. Beside appends, another
+//! child therefore sends a marked `SETATTR`. The kernel holds the inode's lock for it, which pauses the appends, and
+//! the daemon refuses it when the fill has ended.
 
 use super::{Requester, processes};
-use crate::cache::Cache;
+use crate::cache::{AppendPause, Appends, Cache};
 use crate::model::Error;
 use rustix::io::Errno;
+use std::ops::Range;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -20,9 +26,35 @@ const ATTEMPTS_MAX: u64 = 250;
 /// A child can wait for the fill's own page, if the file has grown again. Another is started after so many attempts.
 const ATTEMPTS_PER_CHILD: u64 = 16;
 
+/// The access time that marks a `SETATTR` as a pause. It lies in the first seconds of 1970.
+const MARK: fuse::Timestamp = fuse::Timestamp { seconds: 7, nanos: 493_817_265 };
+
+/// Whether this request only serves to hold the inode's lock.
+pub(super) fn is_pause(set: &fuse::SetAttr) -> bool {
+    matches!(set.atime, Some(fuse::SetTime::At(at)) if at == MARK)
+        && matches!(set, fuse::SetAttr { mode: None, uid: None, gid: None, size: None, mtime: None, .. })
+}
+
+/// Why a fill of the last page has to wait.
+pub(super) enum Obstacle {
+    /// The kernel's size is too large. This is an `O_PATH` descriptor of the file.
+    Size(OwnedFd),
+    /// An append is about to make it so, or the descriptor that showed it has just been closed.
+    Passing,
+}
+
+/// A shell command with the file as its last argument. It goes on when its input ends.
+fn on_file(command: &str, file: &OwnedFd) -> Option<Command> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("read line; exec {command} /proc/self/fd/2")]);
+    // The child inherits the file, because the caller's descriptor may stand for another by the time that it runs.
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(file.try_clone().ok()?);
+    Some(shell)
+}
+
 /// Runs a child that goes on when its input ends, so that it is among the file's corrections before its request.
 fn run_known(mut command: Command, cache: Arc<Cache>, ino: u64) -> Option<()> {
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
+    let mut child = command.spawn().ok()?;
     let directory = PathBuf::from(format!("/proc/{}", child.id()));
     cache.kernel.with_paged_file(ino, |file| file.corrections.insert(directory.clone()));
     let _ = child.wait();
@@ -34,32 +66,52 @@ fn run_known(mut command: Command, cache: Arc<Cache>, ino: u64) -> Option<()> {
 pub(super) struct SizeCorrection {
     attempts: u64,
     child: Option<JoinHandle<Option<()>>>,
+    pause: Option<AppendPause>,
+    /// It does not replace `child`, because the holder of the inode's lock may be waiting for the fill's page.
+    locking_child: Option<JoinHandle<Option<()>>>,
 }
 
 impl SizeCorrection {
-    /// The caller's descriptor of the file, if the kernel's size is beyond `end`. The caller holds the file's lock.
-    pub(super) async fn oversized_descriptor(from: Requester<'_>, end: u64) -> Option<PathBuf> {
-        let (processes, thread, ino) = (from.processes.clone(), from.thread()?, from.header.nodeid);
+    /// For a fill whose data reaches to `end`. The caller holds the file's lock.
+    pub(super) async fn obstacle(&mut self, from: Requester<'_>, end: u64) -> Option<Obstacle> {
+        let directory = |thread| from.processes.procfs().join(format!("{thread}/task/{thread}"));
+        let (kernel, ino) = (&from.client.cache()?.kernel, from.header.nodeid);
+        let appends = kernel.outwait_appends(ino, end, directory).await;
+        if appends != Appends::Harmless {
+            self.pause.get_or_insert_with(|| kernel.want_pause(ino));
+        }
+        Self::excess(from, end).await.or((appends == Appends::Unanswered).then_some(Obstacle::Passing))
+    }
+
+    /// `None` unless the kernel's size is seen to be beyond `end`.
+    async fn excess(from: Requester<'_>, end: u64) -> Option<Obstacle> {
+        let (processes, thread, ino) = (from.processes.clone(), from.thread(), from.header.nodeid);
         let cache = from
             .client
             .cache()
             .filter(|cache| cache.state().inodes.size_bound(ino).is_none_or(|bound| bound > end))?;
-        let find =
-            move || processes::held_inode(&*processes, thread, ino).map(|(path, stat)| (path, stat.stx_size));
-        let (path, size) = service::task::spawn_blocking(find).await.ok()??;
+        let find = move || {
+            let (link, stat) = match thread {
+                Some(thread) => processes::held_inode(&*processes, thread, ino),
+                None => None,
+            }?;
+            let obstacle = || processes::pin(&link, &stat).map_or(Obstacle::Passing, Obstacle::Size);
+            Some((stat.stx_size, (stat.stx_size > end).then(obstacle)))
+        };
+        let (size, obstacle) = service::task::spawn_blocking(find).await.ok()??;
         cache.kernel.with_paged_file(ino, |file| file.note_seen(size));
-        if size > end {
-            return Some(path);
+        if obstacle.is_none() {
+            cache.state().inodes.note_shrunk(ino, size);
         }
-        cache.state().inodes.note_shrunk(ino, size);
-        None
+        obstacle
     }
 
     /// Makes one attempt. The caller holds no lock, because a truncation that waits for it would void the reply.
     pub(super) async fn correct_size(
         &mut self,
         from: Requester<'_>,
-        descriptor: PathBuf,
+        obstacle: Obstacle,
+        pages: &Range<u64>,
     ) -> Result<(), Error> {
         self.attempts += 1;
         if self.attempts > ATTEMPTS_MAX {
@@ -69,19 +121,33 @@ impl SizeCorrection {
             );
             return Err(Errno::STALE.into());
         }
+        if let Obstacle::Size(file) = obstacle {
+            self.start_children(from, &file);
+        }
+        // An append drops these pages before its reply. The last daemon may have answered a repeated request.
+        let cache =
+            from.client.cache().filter(|cache| !cache.predecessor.has_read(from.caller.operation.sequence));
+        let _passed = cache.map(|cache| cache.kernel.note_invalid_pages(from.header.nodeid, pages.clone()));
+        let _parked = from.pending.park();
+        tokio::time::sleep(Duration::from_millis(self.attempts)).await;
+        Ok(())
+    }
+
+    fn start_children(&mut self, from: Requester<'_>, file: &OwnedFd) {
         if self.child.as_ref().is_none_or(JoinHandle::is_finished)
             || self.attempts.is_multiple_of(ATTEMPTS_PER_CHILD)
         {
             from.client
                 .cache()
                 .inspect(|cache| _ = cache.notifier().invalidate_attributes(from.header.nodeid));
-            let mut stat = Command::new("sh");
-            stat.args(["-c", "read line; exec stat -L -c %s \"$0\""]).arg(descriptor);
-            let (cache, ino) = (from.client.cache().cloned(), from.header.nodeid);
-            self.child = Some(service::task::spawn_blocking(move || run_known(stat, cache?, ino)));
+            let (stat, cache) = (on_file("stat -L -c %s", file), from.client.cache().cloned());
+            let ino = from.header.nodeid;
+            self.child = Some(service::task::spawn_blocking(move || run_known(stat?, cache?, ino)));
         }
-        let _parked = from.pending.park();
-        tokio::time::sleep(Duration::from_millis(self.attempts)).await;
-        Ok(())
+        if self.pause.is_some() && self.locking_child.as_ref().is_none_or(JoinHandle::is_finished) {
+            let touch = on_file(&format!("touch -c -a -d @{}.{:09}", MARK.seconds, MARK.nanos), file);
+            self.locking_child =
+                Some(service::task::spawn_blocking(move || touch?.spawn().ok()?.wait().ok().map(drop)));
+        }
     }
 }

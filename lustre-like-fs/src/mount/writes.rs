@@ -10,7 +10,7 @@ use crate::rpc::{InlineIo, IoAccessMode, MetadataCall};
 use bytes::Bytes;
 use rustix::io::Errno;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 impl RequestTask {
     /// `flags` are those of the open file, with those of pwritev2(2).
@@ -66,9 +66,18 @@ impl RequestTask {
             }
             result
         };
+        let overshoot = OnceLock::new();
         let store = || async {
             let (lock, written) = client.making_room(ino, attempt).await?;
             unstored.iter().for_each(|unstored| unstored.note_stored(written.end - written.start));
+            // Only an append that is buffered learns where it went.
+            let is_in_place = written.start >= offset && lock.as_ref().is_some_and(IoGuard::may_buffer);
+            if let Some(cache) = client.cache().filter(|_| !may_overlap && !is_paged) {
+                let size = offset + (written.end - written.start);
+                overshoot.get_or_init(|| {
+                    cache.kernel.note_append(ino, size, self.requester().thread(), is_in_place)
+                });
+            }
             if let Some((cache, lock)) = client.cache().zip(lock) {
                 match is_paged {
                     true => self.requester().check_written_pages(cache, lock, offset, written.clone()).await,
@@ -112,7 +121,10 @@ impl RequestTask {
             drop(data);
             Box::pin(self.pace()).await;
         }
-        Ok(Box::new(move |reply| reply.written(length as u32)))
+        Ok(Box::new(move |reply| {
+            reply.written(length as u32);
+            drop(overshoot);
+        }))
     }
 
     /// The last daemon's append may still run on its server, and need the revocation of the lock that this one takes.

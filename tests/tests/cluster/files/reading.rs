@@ -173,6 +173,28 @@ fn readers_of_a_file_that_their_own_node_keeps_rewriting_never_fail() {
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "0000", "{ran:?}");
 }
 
+/// Two processes keep appending to a log, which node 1 empties in each round. Prints how many later reads had zeros.
+const EMPTIED_LOG: &str = "import os, subprocess, sys
+path = '/ssi/log'; subprocess.check_call(['onnode', '1', 'sh', '-c', 'echo first > ' + path])
+log = os.open(path, os.O_RDONLY); os.read(log, 9); accessed = os.stat(path).st_atime_ns
+append = ['sh', '-c', 'while :; do echo a line of the log; done >> ' + path]
+appenders, wrong = [subprocess.Popen(append) for _ in range(2)], 0
+try:
+    for _ in range(int(sys.argv[1])):
+        while len(data := os.pread(log, 1 << 20, 0)) < 9000: wrong += 0 in data
+        subprocess.check_call(['onnode', '1', 'sh', '-c', ': > ' + path])
+        wrong += sum(0 in os.pread(log, 1 << 20, 0) for _ in range(20))
+finally:
+    for appender in appenders: appender.kill(); appender.wait()
+print(wrong, os.stat(path).st_atime_ns >= accessed)";
+
+#[test]
+fn a_log_that_another_node_has_emptied_reads_right_beside_its_appenders() {
+    let words = ["python3", "-c", EMPTIED_LOG, ssi_tests::scaled("6", "60")];
+    let ran = cluster!(2).command(2, &words).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), "0 True\n", "{ran:?}");
+}
+
 #[test]
 fn a_new_mode_reaches_a_node_that_follows_the_growing_file() {
     let cluster = cluster!(2);

@@ -1,0 +1,116 @@
+//! Appends that give the kernel a size beyond the file's end.
+//!
+//! The kernel takes an append's position from its own size, which another node's truncation may have outdated. After
+//! the reply it raises its size to that position plus the length, even if it has learnt the true size in between.
+//!
+//! Invariant: no last page is filled from before such an append drops its pages until its caller has stored the size.
+
+use super::growth::outwait;
+use super::locked_pages::INVALIDATION_WAIT;
+use super::{KernelCache, RETRY_PAUSE};
+use crate::cache::inodes::Overshoot;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// To be dropped after the append's reply.
+pub struct UnansweredAppend {
+    kernel: Arc<KernelCache>,
+    ino: u64,
+    number: u64,
+}
+
+impl Drop for UnansweredAppend {
+    fn drop(&mut self) {
+        self.kernel.state().inodes.change_overshoot(self.ino, |latest| {
+            latest.iter_mut().filter(|own| own.number == self.number).for_each(|own| own.is_answered = true)
+        });
+    }
+}
+
+/// What the appends on this node mean for a fill of the last page.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Appends {
+    Harmless,
+    /// One has overshot, and the kernel has its size by now.
+    Stored,
+    /// One is about to overshoot.
+    Unanswered,
+}
+
+/// The inode of each fill that wants its file's appends paused.
+#[derive(Default)]
+pub(super) struct WantedPauses(watch::Sender<Vec<u64>>);
+
+/// While it exists, [`KernelCache::outwait_pauses`] waits.
+pub struct AppendPause {
+    kernel: Arc<KernelCache>,
+    ino: u64,
+}
+
+impl Drop for AppendPause {
+    fn drop(&mut self) {
+        self.kernel.pauses.0.send_modify(|all| {
+            all.iter().position(|ino| *ino == self.ino).into_iter().for_each(|at| _ = all.swap_remove(at))
+        });
+    }
+}
+
+impl KernelCache {
+    pub fn want_pause(self: &Arc<Self>, ino: u64) -> AppendPause {
+        self.pauses.0.send_modify(|all| all.push(ino));
+        AppendPause { kernel: self.clone(), ino }
+    }
+
+    /// For a request whose caller holds the inode's lock in the kernel.
+    pub async fn outwait_pauses(&self, ino: u64) {
+        let _ = self.pauses.0.subscribe().wait_for(|all| !all.contains(&ino)).await;
+        // The caller of a lowering reply would zero what is appended before it has had the last page.
+        let lowered = async {
+            while self.with_last_page(ino, |page| page.lowered.is_empty()) == Some(false) {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        let _ = timeout(INVALIDATION_WAIT, lowered).await;
+    }
+
+    /// To be called when an append has been executed, before it gives up its lock and drops its pages.
+    pub fn note_append(
+        self: &Arc<Self>,
+        ino: u64,
+        size: u64,
+        thread: Option<u32>,
+        is_in_place: bool,
+    ) -> UnansweredAppend {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let number = COUNT.fetch_add(1, Relaxed);
+        let overshoot = Overshoot { number, size, thread, is_answered: false, is_in_place };
+        self.state().inodes.change_overshoot(ino, |latest| *latest = Some(overshoot));
+        UnansweredAppend { kernel: self.clone(), ino, number }
+    }
+
+    /// To be called before a fill reads. Its data then has the latest append, unless a truncation has followed that.
+    pub fn begin_fill(&self, ino: u64) {
+        self.state()
+            .inodes
+            .change_overshoot(ino, |latest| latest.iter_mut().for_each(|own| own.is_in_place = false));
+    }
+
+    /// For a fill whose data reaches to `end`, before it looks at the kernel's size. `directory` finds a thread
+    /// in /proc.
+    pub async fn outwait_appends(&self, ino: u64, end: u64, directory: impl Fn(u32) -> PathBuf) -> Appends {
+        let latest = self.state().inodes.overshoot(ino);
+        let Some(overshoot) = latest.filter(|overshoot| overshoot.size > end && !overshoot.is_in_place)
+        else {
+            return Appends::Harmless;
+        };
+        if !overshoot.is_answered {
+            return Appends::Unanswered;
+        }
+        Box::pin(outwait(overshoot.thread.map(directory).into_iter().collect(), false)).await;
+        self.state().inodes.change_overshoot(ino, |latest| _ = latest.take_if(|own| *own == overshoot));
+        Appends::Stored
+    }
+}
