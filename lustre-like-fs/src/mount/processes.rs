@@ -96,6 +96,16 @@ pub(super) fn held_inode(processes: &dyn ProcessAccess, thread: u32, ino: u64) -
     held_by(&processes.procfs().join(thread.to_string()), &root, ino)
 }
 
+/// As [`held_inode`], for a caller outside the mount's pid namespace. Any process that the daemon sees may hold it.
+pub(super) fn inode_held_outside(processes: &dyn ProcessAccess, ino: u64) -> Option<(PathBuf, Statx)> {
+    let root = cached(&processes.mount_point()?)?;
+    let pid = |entry: std::fs::DirEntry| entry.file_name().to_str()?.parse::<u32>().ok();
+    let pids = Vec::from_iter(std::fs::read_dir("/proc").ok()?.flatten().filter_map(pid));
+    // Recent processes are the likeliest. The daemon's own descriptors would be closed before they are used.
+    let mut others = pids.into_iter().rev().filter(|pid| *pid != std::process::id());
+    others.find_map(|pid| held_by(Path::new(&format!("/proc/{pid}")), &root, ino))
+}
+
 /// Opens such a link with `O_PATH`, unless it leads to another file by now. Sends no request to the mount.
 pub(super) fn pin(link: &Path, found: &Statx) -> Option<OwnedFd> {
     let file = rustix::fs::open(link, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;

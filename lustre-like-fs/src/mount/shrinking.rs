@@ -93,7 +93,7 @@ impl SizeCorrection {
         let find = move || {
             let (link, stat) = match thread {
                 Some(thread) => processes::held_inode(&*processes, thread, ino),
-                None => None,
+                None => processes::inode_held_outside(&*processes, ino),
             }?;
             let obstacle = || processes::pin(&link, &stat).map_or(Obstacle::Passing, Obstacle::Size);
             Some((stat.stx_size, (stat.stx_size > end).then(obstacle)))

@@ -195,6 +195,34 @@ fn a_log_that_another_node_has_emptied_reads_right_beside_its_appenders() {
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "0 True\n", "{ran:?}");
 }
 
+/// Node 1 keeps rewriting a file, with sizes that shrink and grow. Prints how many reads had zeros before other data,
+/// or nothing but zeros.
+const ON_HOST: &str = "import os, subprocess, sys
+rewrite = '''import os
+for size in [9, 200000, 5000, 90000] * %s:
+    with open('/ssi/f', 'wb') as file: file.write(b'x' * size)''' % sys.argv[1]
+file, wrong = os.open('m/f', os.O_RDONLY), 0
+writer = subprocess.Popen(sys.argv[2:] + ['python3', '-c', rewrite])
+while writer.poll() is None:
+    data = os.pread(file, 1 << 20, 0)
+    wrong += 0 in data.rstrip(bytes(1)) or data[:1] == bytes(1)
+print(wrong, writer.returncode)";
+
+#[test]
+fn a_host_mount_reads_no_empty_pages_of_a_file_that_another_node_rewrites() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    let (dir, ssi) = (ssi_tests::quoted(&cluster.dir), ssi_tests::quoted(ssi_tests::ssi_binary()));
+    cluster.ok(1, "echo first > /ssi/f");
+    let (ssi, rounds) = (format!("{ssi} --dir {dir}"), ssi_tests::scaled("40", "400"));
+    let script =
+        format!(r#"cd {dir}; mkdir m; {ssi} mount --node 2 m; python3 -c "$0" {rounds} {ssi} shell -n 1"#);
+    let ran = cluster.inside(None).args(["sh", "-ec", &script, ON_HOST]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), "0 0\n", "{ran:?}");
+}
+
 #[test]
 fn a_new_mode_reaches_a_node_that_follows_the_growing_file() {
     let cluster = cluster!(2);
