@@ -92,18 +92,33 @@ pub(super) fn has_group(processes: &dyn ProcessAccess, thread: u32, gid: u32) ->
 /// A link to an inode that the thread has open, or as its working directory, and the kernel's cached attributes.
 /// Blocks, but sends no request to the mount.
 pub(super) fn held_inode(processes: &dyn ProcessAccess, thread: u32, ino: u64) -> Option<(PathBuf, Statx)> {
-    let root = cached(&processes.mount_point()?)?;
-    held_by(&processes.procfs().join(thread.to_string()), &root, ino)
+    find_inode(processes, Some(thread), ino, Holding::Any)
 }
 
-/// As [`held_inode`], for a caller outside the mount's pid namespace. Any process that the daemon sees may hold it.
-pub(super) fn inode_held_outside(processes: &dyn ProcessAccess, ino: u64) -> Option<(PathBuf, Statx)> {
+/// Which links to an inode are wanted.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Holding {
+    Any,
+    /// Such a descriptor is not on a read-only mount.
+    ForWriting,
+}
+
+/// As [`held_inode`]. For a thread outside the mount's pid namespace, any process that the daemon sees may hold it.
+pub(super) fn find_inode(
+    processes: &dyn ProcessAccess,
+    thread: Option<u32>,
+    ino: u64,
+    how: Holding,
+) -> Option<(PathBuf, Statx)> {
     let root = cached(&processes.mount_point()?)?;
+    if let Some(thread) = thread {
+        return held_by(&processes.procfs().join(thread.to_string()), &root, ino, how);
+    }
     let pid = |entry: std::fs::DirEntry| entry.file_name().to_str()?.parse::<u32>().ok();
     let pids = Vec::from_iter(std::fs::read_dir("/proc").ok()?.flatten().filter_map(pid));
     // Recent processes are the likeliest. The daemon's own descriptors would be closed before they are used.
     let mut others = pids.into_iter().rev().filter(|pid| *pid != std::process::id());
-    others.find_map(|pid| held_by(Path::new(&format!("/proc/{pid}")), &root, ino))
+    others.find_map(|pid| held_by(Path::new(&format!("/proc/{pid}")), &root, ino, how))
 }
 
 /// Opens such a link with `O_PATH`, unless it leads to another file by now. Sends no request to the mount.
@@ -122,11 +137,13 @@ fn is_inode(stat: &Statx, other: &Statx, ino: u64) -> bool {
     (stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino) == (other.stx_dev_major, other.stx_dev_minor, ino)
 }
 
-fn held_by(task: &Path, root: &Statx, ino: u64) -> Option<(PathBuf, Statx)> {
+fn held_by(task: &Path, root: &Statx, ino: u64, how: Holding) -> Option<(PathBuf, Statx)> {
     let descriptors = std::fs::read_dir(task.join("fd")).ok()?.flatten().map(|entry| entry.path());
     let mut held =
         descriptors.chain([task.join("cwd")]).filter_map(|path| cached(&path).map(|stat| (path, stat)));
-    held.find(|(_, stat)| is_inode(stat, root, ino))
+    // The mode of a descriptor's link shows how it was opened.
+    let may_write = |link: &Path| link.symlink_metadata().is_ok_and(|link| !link.permissions().readonly());
+    held.find(|(link, stat)| is_inode(stat, root, ino) && (how == Holding::Any || may_write(link)))
 }
 
 /// The attributes of a [`held_inode`].

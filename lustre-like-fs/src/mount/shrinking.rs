@@ -8,7 +8,8 @@
 //! child therefore sends a marked `SETATTR`. The kernel holds the inode's lock for it, which pauses the appends, and
 //! the daemon refuses it when the fill has ended.
 
-use super::{Requester, processes};
+use super::Requester;
+use super::processes::{self, Holding};
 use crate::cache::{AppendPause, Appends, Cache};
 use crate::model::Error;
 use rustix::io::Errno;
@@ -67,6 +68,8 @@ pub(super) struct SizeCorrection {
     attempts: u64,
     child: Option<JoinHandle<Option<()>>>,
     pause: Option<AppendPause>,
+    /// The thread of the latest append that has overshot.
+    appender: Option<u32>,
     /// It does not replace `child`, because the holder of the inode's lock may be waiting for the fill's page.
     locking_child: Option<JoinHandle<Option<()>>>,
 }
@@ -77,10 +80,13 @@ impl SizeCorrection {
         let directory = |thread| from.processes.procfs().join(format!("{thread}/task/{thread}"));
         let (kernel, ino) = (&from.client.cache()?.kernel, from.header.nodeid);
         let appends = kernel.outwait_appends(ino, end, directory).await;
-        if appends != Appends::Harmless {
+        if let Appends::Stored(thread) | Appends::Unanswered(thread) = appends {
+            self.appender = thread;
             self.pause.get_or_insert_with(|| kernel.want_pause(ino));
         }
-        Self::excess(from, end).await.or((appends == Appends::Unanswered).then_some(Obstacle::Passing))
+        Self::excess(from, end)
+            .await
+            .or(matches!(appends, Appends::Unanswered(_)).then_some(Obstacle::Passing))
     }
 
     /// `None` unless the kernel's size is seen to be beyond `end`.
@@ -91,10 +97,7 @@ impl SizeCorrection {
             .cache()
             .filter(|cache| cache.state().inodes.size_bound(ino).is_none_or(|bound| bound > end))?;
         let find = move || {
-            let (link, stat) = match thread {
-                Some(thread) => processes::held_inode(&*processes, thread, ino),
-                None => processes::inode_held_outside(&*processes, ino),
-            }?;
+            let (link, stat) = processes::find_inode(&*processes, thread, ino, Holding::Any)?;
             let obstacle = || processes::pin(&link, &stat).map_or(Obstacle::Passing, Obstacle::Size);
             Some((stat.stx_size, (stat.stx_size > end).then(obstacle)))
         };
@@ -145,9 +148,15 @@ impl SizeCorrection {
             self.child = Some(service::task::spawn_blocking(move || run_known(stat?, cache?, ino)));
         }
         if self.pause.is_some() && self.locking_child.as_ref().is_none_or(JoinHandle::is_finished) {
-            let touch = on_file(&format!("touch -c -a -d @{}.{:09}", MARK.seconds, MARK.nanos), file);
-            self.locking_child =
-                Some(service::task::spawn_blocking(move || touch?.spawn().ok()?.wait().ok().map(drop)));
+            let (processes, appender, ino) = (from.processes.clone(), self.appender, from.header.nodeid);
+            let readers = file.try_clone().ok();
+            self.locking_child = Some(service::task::spawn_blocking(move || {
+                // The reader's descriptor may be on a read-only mount.
+                let written = processes::find_inode(&*processes, appender, ino, Holding::ForWriting);
+                let file = written.and_then(|(link, stat)| processes::pin(&link, &stat)).or(readers)?;
+                let touch = format!("touch -c -a -d @{}.{:09}", MARK.seconds, MARK.nanos);
+                on_file(&touch, &file)?.spawn().ok()?.wait().ok().map(drop)
+            }));
         }
     }
 }

@@ -34,10 +34,10 @@ impl Drop for UnansweredAppend {
 #[derive(Clone, Copy, PartialEq)]
 pub enum Appends {
     Harmless,
-    /// One has overshot, and the kernel has its size by now.
-    Stored,
-    /// One is about to overshoot.
-    Unanswered,
+    /// One by this thread has overshot, and the kernel has its size by now.
+    Stored(Option<u32>),
+    /// One by this thread is about to overshoot.
+    Unanswered(Option<u32>),
 }
 
 /// The inode of each fill that wants its file's appends paused.
@@ -107,10 +107,10 @@ impl KernelCache {
             return Appends::Harmless;
         };
         if !overshoot.is_answered {
-            return Appends::Unanswered;
+            return Appends::Unanswered(overshoot.thread);
         }
         Box::pin(outwait(overshoot.thread.map(directory).into_iter().collect(), false)).await;
         self.state().inodes.change_overshoot(ino, |latest| _ = latest.take_if(|own| *own == overshoot));
-        Appends::Stored
+        Appends::Stored(overshoot.thread)
     }
 }

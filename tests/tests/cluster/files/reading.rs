@@ -176,7 +176,7 @@ fn readers_of_a_file_that_their_own_node_keeps_rewriting_never_fail() {
 /// Two processes keep appending to a log, which node 1 empties in each round. Prints how many later reads had zeros.
 const EMPTIED_LOG: &str = "import os, subprocess, sys
 path = '/ssi/log'; subprocess.check_call(['onnode', '1', 'sh', '-c', 'echo first > ' + path])
-log = os.open(path, os.O_RDONLY); os.read(log, 9); accessed = os.stat(path).st_atime_ns
+log = os.open(sys.argv[2] + '/log', os.O_RDONLY); os.read(log, 9); accessed = os.stat(path).st_atime_ns
 append = ['sh', '-c', 'while :; do echo a line of the log; done >> ' + path]
 appenders, wrong = [subprocess.Popen(append) for _ in range(2)], 0
 try:
@@ -190,7 +190,15 @@ print(wrong, os.stat(path).st_atime_ns >= accessed)";
 
 #[test]
 fn a_log_that_another_node_has_emptied_reads_right_beside_its_appenders() {
-    let words = ["python3", "-c", EMPTIED_LOG, ssi_tests::scaled("6", "60")];
+    let words = ["python3", "-c", EMPTIED_LOG, ssi_tests::scaled("6", "60"), "/ssi"];
+    let ran = cluster!(2).command(2, &words).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), "0 True\n", "{ran:?}");
+}
+
+#[test]
+fn an_emptied_log_also_reads_right_through_a_read_only_mount() {
+    let script = r#"mkdir /ssi/ro; mount -o bind,ro /ssi /ssi/ro; exec python3 -c "$0" $1 /ssi/ro"#;
+    let words = ["unshare", "-m", "sh", "-ec", script, EMPTIED_LOG, ssi_tests::scaled("3", "30")];
     let ran = cluster!(2).command(2, &words).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "0 True\n", "{ran:?}");
 }
