@@ -130,7 +130,9 @@ impl SizeCorrection {
         // An append drops these pages before its reply. The last daemon may have answered a repeated request.
         let cache =
             from.client.cache().filter(|cache| !cache.predecessor.has_read(from.caller.operation.sequence));
-        let _passed = cache.map(|cache| cache.kernel.note_invalid_pages(from.header.nodeid, pages.clone()));
+        let _passed = cache
+            .filter(|_| self.pause.is_some())
+            .map(|cache| cache.kernel.note_invalid_pages(from.header.nodeid, pages.clone()));
         let _parked = from.pending.park();
         tokio::time::sleep(Duration::from_millis(self.attempts)).await;
         Ok(())

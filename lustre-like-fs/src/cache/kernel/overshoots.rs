@@ -64,6 +64,12 @@ impl KernelCache {
         AppendPause { kernel: self.clone(), ino }
     }
 
+    /// Returns when a fill that has met an append keeps the page with this byte locked.
+    pub(super) async fn await_pausing_fill(&self, ino: u64, byte: u64) {
+        let _ = self.pauses.0.subscribe().wait_for(|all| all.contains(&ino)).await;
+        self.await_invalid_page(ino, byte).await;
+    }
+
     /// For a request whose caller holds the inode's lock in the kernel.
     pub async fn outwait_pauses(&self, ino: u64) {
         let _ = self.pauses.0.subscribe().wait_for(|all| !all.contains(&ino)).await;

@@ -69,7 +69,7 @@ impl KernelCache {
         self.notify_in_turn(ino, size, Some(turn)).await;
     }
 
-    /// Returns when the kernel has taken the size. That needs no page which a waiting fill keeps locked.
+    /// Returns when the kernel has taken the size. It waits for no page of a fill that waits for an append.
     pub(super) async fn notify_in_turn(&self, ino: u64, size: NonZeroU64, turn: Option<OwnedMutexGuard<()>>) {
         self.state().inodes.note_growth(ino, size.get());
         let child = Arc::new(AtomicU32::new(0));
@@ -83,7 +83,7 @@ impl KernelCache {
         tokio::select! {
             biased;
             () = raised => {}
-            () = self.await_invalid_page(ino, size.get() - 1) => {}
+            () = self.await_pausing_fill(ino, size.get() - 1) => {}
         }
     }
 }
