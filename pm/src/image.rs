@@ -8,6 +8,7 @@
 //! | `state` | the survey of a whole process, and its threads, signals and credentials |
 //! | `memory` | its address space |
 //! | `descriptors` | its pipes, sockets and event descriptors, and who shares them |
+//! | `rings` | the io_urings that can move |
 //! | `files` | finding and opening the same files again, with their locks |
 //! | `lender` | what stays on another node as a loan |
 //! | `hooks` | code that corrects the results of its system calls afterwards |
@@ -19,6 +20,7 @@ pub mod hooks;
 pub mod lender;
 pub mod memory;
 pub mod process;
+pub mod rings;
 pub mod state;
 pub mod tracee;
 

@@ -28,6 +28,7 @@ pub mod placeholder;
 pub mod ptrace;
 pub mod receive_slot;
 pub mod restorer;
+pub(crate) mod ring;
 pub mod schedule;
 pub mod seccomp;
 pub(crate) mod seek_hook;

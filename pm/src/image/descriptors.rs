@@ -111,20 +111,11 @@ pub struct DescriptorClassifier {
     sharers: Sharers,
     /// The last classification has refused a descriptor of `/proc/PID/goto`.
     pub has_open_goto: bool,
-    /// The last classification has met an io_uring, which the caller must refuse.
-    pub has_ring: bool,
 }
 
 impl DescriptorClassifier {
     pub fn new(process: Process, streams: StandardStreams, caller: Option<u32>) -> DescriptorClassifier {
-        DescriptorClassifier {
-            process,
-            streams,
-            caller,
-            sharers: Sharers::default(),
-            has_open_goto: false,
-            has_ring: false,
-        }
+        DescriptorClassifier { process, streams, caller, sharers: Sharers::default(), has_open_goto: false }
     }
 
     pub fn is_for_checkpoint(&self) -> bool {
@@ -148,7 +139,6 @@ impl DescriptorClassifier {
                 Err(_) => {}
             }
         }
-        self.has_ring = all.extract_if(.., |open| open.path == files::RING_PATH).count() > 0;
         let has_own_streams = matches!(self.streams, StandardStreams::Own);
         let matters = |open: &&OpenDescriptor| {
             open.metadata.is_file()
@@ -300,10 +290,16 @@ impl DescriptorClassifier {
                 None => Ok(of_kind(DescriptionKind::Stream, pipe.stream)),
             };
         }
-        if let Some(kind) = events::kind_of(&open.path) {
-            if let Some(pid) = sharer {
-                return Err(Error::refused(format!("a kernel object shared with process {pid}")));
-            }
+        let (event_kind, is_ring) = (events::kind_of(&open.path), open.path == files::RING_PATH);
+        if let Some(pid) = sharer.filter(|_| event_kind.is_some() || is_ring) {
+            return Err(Error::refused(format!("a kernel object shared with process {pid}")));
+        }
+        if is_ring {
+            // The survey of the rings has refused one that is missing here.
+            let index = image.rings.iter().position(|ring| ring.object == object).unwrap_or_default();
+            return Ok(of_kind(DescriptionKind::Ring, index as u32));
+        }
+        if let Some(kind) = event_kind {
             let event =
                 channels.is_frozen.then(|| events::capture(self.process, open.number, kind, &open.info));
             return Ok(FileDescription { event: event.transpose()?, ..of_kind(kind, 0) });

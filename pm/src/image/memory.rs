@@ -125,7 +125,8 @@ impl MemoryArea {
     pub fn obstacle(&self) -> Option<&'static str> {
         let flagged = UNMOVABLE.iter().find(|(flag, _)| self.has(flag)).map(|(_, what)| *what);
         match flagged {
-            _ if self.is_special() => None,
+            // Before Linux 6.10, a ring looks like device memory.
+            _ if self.is_special() || self.is_ring() => None,
             Some(what) => Some(what),
             None if self.is_shared() && shown(&self.path).contains("/.ssi-segments/") => {
                 Some("System V shared memory")
@@ -217,6 +218,11 @@ fn parse_header(line: &[u8]) -> Option<MemoryArea> {
 
 pub fn areas(process: Process) -> Result<Vec<MemoryArea>, Error> {
     Ok(parse(&process.read("smaps")?))
+}
+
+/// The areas without their flags and sizes, which take long to count.
+pub fn bare_areas(process: Process) -> Result<Vec<MemoryArea>, Error> {
+    Ok(parse(&process.read("maps")?))
 }
 
 /// The shared mappings in the text of `maps`.

@@ -47,6 +47,14 @@ impl Process {
         self.outcome(name, numbers_in(self.path(name)))
     }
 
+    /// The program's threads. The kernel's workers for io_uring are listed with them, but run none of its code.
+    pub fn threads(self) -> Result<Vec<u32>, Error> {
+        const FLAGS: usize = 9;
+        const IO_WORKER: i64 = 0x10;
+        let is_worker = |tid: u32| Process(tid).stat([FLAGS]).is_ok_and(|[flags]| flags & IO_WORKER != 0);
+        Ok(self.list("task")?.into_iter().filter(|tid| *tid == self.0 || !is_worker(*tid)).collect())
+    }
+
     pub fn status(self) -> Result<StatusFile, Error> {
         self.text("status").map(StatusFile)
     }

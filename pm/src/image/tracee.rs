@@ -144,7 +144,7 @@ impl Tracee {
         let pidfd = traced("open the process", native::pidfd_open(process.0))?;
         let (mut threads, mut is_stopped) = (BTreeMap::new(), false);
         loop {
-            let listed = if all_threads { process.list("task")? } else { vec![process.0] };
+            let listed = if all_threads { process.threads()? } else { vec![process.0] };
             let mut new: Vec<u32> = listed.into_iter().filter(|tid| !threads.contains_key(tid)).collect();
             if new.is_empty() {
                 break;

@@ -463,7 +463,7 @@ impl SourceMover {
                 "its mappings, threads and pipe contents take more than 2 MiB to describe",
             ));
         }
-        if mover == 0 && !image.suits_old_target() {
+        if mover == 0 && !image.suits_old_target() || !order.may_have_rings && !image.rings.is_empty() {
             return Err(Error::refused(
                 "the target has an older release, which cannot restore all that it has; upgrade and restart that node",
             ));

@@ -13,6 +13,7 @@ use crate::image::lender::{children, namespace};
 use crate::image::memory::copies;
 use crate::image::memory::rebuild::TracedStub;
 use crate::image::process::Process;
+use crate::image::rings::placement;
 use crate::image::state::capture::TIMER_ID_MAX;
 use crate::image::state::restore::{OpenedFiles, SPARE_DESCRIPTORS};
 use crate::image::state::{restore, survey};
@@ -168,6 +169,7 @@ impl<'a> TargetMover<'a> {
             can_share_input: true,
             takes_trimmed_registers: true,
             takes_aliases: true,
+            takes_rings: true,
             ..StepReply::default()
         })
     }
@@ -253,6 +255,9 @@ impl<'a> TargetMover<'a> {
         refuse_if_any(reasons)?;
         self.stub.as_mut().ok_or(Error::Ended)?.settle_copies(&mut self.image.mappings, &self.mapped)?;
         if self.plan.hop() == MoveKind::Home {
+            if !self.image.rings.is_empty() {
+                placement::prepare_shadow(Process(self.plan.pid))?;
+            }
             self.clocks = Some((clocks, Instant::now()));
             return children::reclaim(&self.image, &self.files.borrower()?.forwarder);
         }

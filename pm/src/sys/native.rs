@@ -57,8 +57,13 @@ pub fn kill_group(group: u32, signal: u32) -> io::Result<()> {
 /// # Errors
 /// prlimit(2): ESRCH, EPERM.
 pub fn limit_core(pid: u32, bytes: u64) -> io::Result<()> {
-    let limit = libc::rlimit { rlim_cur: bytes as _, rlim_max: bytes as _ };
-    let arguments = [u64::from(pid), libc::RLIMIT_CORE as u64, &raw const limit as u64, 0, 0];
+    set_limit(pid, &ResourceLimit { resource: libc::RLIMIT_CORE, soft: bytes, hard: bytes })
+}
+
+/// Sets a limit of a process. For a shadow, the ordinary call would set that of its remote task.
+pub(crate) fn set_limit(pid: u32, wanted: &ResourceLimit) -> io::Result<()> {
+    let limit = libc::rlimit { rlim_cur: wanted.soft as _, rlim_max: wanted.hard as _ };
+    let arguments = [u64::from(pid), u64::from(wanted.resource), &raw const limit as u64, 0, 0];
     // SAFETY: the third argument points to a live rlimit of 64 bits, which is only read; the fourth is null.
     unsafe { call(libc::SYS_prlimit64, arguments) }.map_err(io::Error::from_raw_os_error)?;
     Ok(())

@@ -216,6 +216,9 @@ pub struct StepRequest {
     /// `Freeze`: the [`StepReply::takes_aliases`] of the target.
     #[prost(bool, tag = "32")]
     pub adds_aliases: bool,
+    /// `Freeze`: the [`StepReply::takes_rings`] of the target.
+    #[prost(bool, tag = "33")]
+    pub may_have_rings: bool,
 }
 
 /// The kind of reason for which a move was refused.
@@ -311,6 +314,9 @@ pub struct StepReply {
     /// In the reply to `Offer`: the target understands a mapping's `alias`.
     #[prost(bool, tag = "33")]
     pub takes_aliases: bool,
+    /// In the reply to `Offer`: the target understands an image's `rings`.
+    #[prost(bool, tag = "34")]
+    pub takes_rings: bool,
 }
 
 impl StepRequest {

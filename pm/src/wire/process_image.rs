@@ -35,6 +35,9 @@ pub struct FileId {
     /// It is one of [`Image::segments`].
     #[prost(uint32, optional, tag = "32")]
     pub segment: Option<u32>,
+    /// It is one of [`Image::rings`].
+    #[prost(uint32, optional, tag = "33")]
+    pub ring: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -89,6 +92,10 @@ impl Mapping {
         self.file.as_ref().is_some_and(|file| file.segment.is_some())
     }
 
+    pub fn is_ring(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.ring.is_some())
+    }
+
     pub fn wants_huge_pages(&self) -> bool {
         self.advice.contains(&(libc::MADV_HUGEPAGE as u32))
     }
@@ -124,6 +131,8 @@ pub enum DescriptionKind {
     Relayed = 11,
     /// `/proc/self/mem`, through which a compiler such as Julia's writes its code. Only checkpoints have it.
     OwnMemory = 12,
+    /// [`Image::rings`]`[index]`.
+    Ring = 13,
 }
 
 /// An open file description.
@@ -322,6 +331,8 @@ pub struct Image {
     /// Only in a checkpoint or a saved job.
     #[prost(message, optional, tag = "34")]
     pub cpu_numbers: Option<CpuNumbers>,
+    #[prost(message, repeated, tag = "35")]
+    pub rings: Vec<Ring>,
 }
 
 /// The cores of a process's job, or else of its node.
@@ -367,7 +378,7 @@ impl Image {
 impl FileId {
     /// True if the target must find the file among its own.
     pub fn is_plain(&self) -> bool {
-        !self.is_lent && self.loan.is_none() && self.segment.is_none()
+        !self.is_lent && self.loan.is_none() && self.segment.is_none() && self.ring.is_none()
     }
 }
 
@@ -460,6 +471,20 @@ pub struct Segment {
     /// The content that only a descriptor reaches, by offset.
     #[prost(btree_map = "uint64, bytes", tag = "4")]
     pub unmapped: std::collections::BTreeMap<u64, Vec<u8>>,
+}
+
+/// An io_uring that has no request under way. Its memory is given in words, without the zeros at the end.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Ring {
+    #[prost(message, required, tag = "1")]
+    pub object: ObjectId,
+    /// Where its kernel keeps the parts of `queues`, as in `struct io_uring_params`.
+    #[prost(uint32, repeated, tag = "2")]
+    pub offsets: Vec<u32>,
+    #[prost(uint32, repeated, tag = "3")]
+    pub queues: Vec<u32>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub requests: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

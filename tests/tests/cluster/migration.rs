@@ -11,6 +11,7 @@ mod memory;
 mod periodic;
 mod programs;
 mod refusals;
+mod rings;
 mod runtimes;
 mod state;
 

@@ -247,6 +247,7 @@ impl MoveDriver {
             mover: accepted.mover,
             trims_registers: accepted.takes_trimmed_registers,
             adds_aliases: accepted.takes_aliases,
+            may_have_rings: accepted.takes_rings,
             ranges: unsent,
             ..self.order(MoveStep::Freeze)
         };

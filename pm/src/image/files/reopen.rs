@@ -17,6 +17,7 @@ struct Objects {
     pipes: Vec<(OwnedFd, OwnedFd)>,
     socket_pairs: Vec<[OwnedFd; 2]>,
     segments: Vec<OwnedFd>,
+    rings: Vec<OwnedFd>,
     /// With whether a description has taken the stream's open file.
     relayed: Vec<(OwnedFd, bool)>,
 }
@@ -41,9 +42,12 @@ pub fn open_all(
     mappings.sort_by_key(|(may_write, file)| (!may_write, !file.is_lent));
     for (may_write, file) in mappings {
         if !mapped.contains_key(&file.path) {
-            let opened = match file.segment {
-                Some(index) => objects.segment(index, OFlags::RDWR)?,
-                None => files.open(file, if may_write { OFlags::RDWR } else { OFlags::RDONLY }, user)?,
+            let opened = match (file.segment, file.ring) {
+                (Some(index), _) => objects.segment(index, OFlags::RDWR)?,
+                (_, Some(index)) => objects.ring(index)?.try_clone().context("restore an io_uring")?,
+                (None, None) => {
+                    files.open(file, if may_write { OFlags::RDWR } else { OFlags::RDONLY }, user)?
+                }
             };
             mapped.insert(file.path.clone(), opened);
         }
@@ -80,6 +84,7 @@ impl Objects {
             .collect::<Result<_, _>>()
             .context("restore shared memory")?;
         segments.iter().for_each(|segment| give_to_user(segment, user));
+        let rings = image.rings.iter().map(|ring| ring.create(user)).collect::<Result<_, _>>()?;
         let mut relayed = Vec::new();
         for stream in &image.relayed {
             relayed.push((
@@ -87,7 +92,11 @@ impl Objects {
                 false,
             ));
         }
-        Ok(Objects { pipes, socket_pairs, segments, relayed })
+        Ok(Objects { pipes, socket_pairs, segments, rings, relayed })
+    }
+
+    fn ring(&self, index: u32) -> Result<&OwnedFd, Error> {
+        self.rings.get(index as usize).ok_or_else(malformed)
     }
 
     fn segment(&self, index: u32, flags: OFlags) -> Result<OwnedFd, Error> {
@@ -130,6 +139,9 @@ impl Objects {
                 .context("restore a pipe")?,
             DescriptionKind::File => files.open(&file, flags, user)?,
             DescriptionKind::Segment => self.segment(wanted.index, flags)?,
+            DescriptionKind::Ring => {
+                with_flags(self.ring(wanted.index)?.try_clone()).context("restore an io_uring")?
+            }
             DescriptionKind::SocketPair => {
                 let end = self.socket_pairs.as_flattened().get(index).ok_or_else(malformed)?;
                 with_flags(end.try_clone()).context("restore a socket pair")?

@@ -4,6 +4,7 @@ use super::copies;
 use super::vdso::RedirectedVdso;
 use crate::image::arch::{ADDRESSES_END, PAGE};
 use crate::image::process::Process;
+use crate::image::rings::placement;
 use crate::image::tracee::{SCRATCH_BYTES, SyscallBatch, Tracee};
 use crate::image::{Error, memory};
 use crate::wire::process_image::Mapping;
@@ -147,7 +148,7 @@ impl TracedStub {
         let mut calls = self.tracee.calls();
         unmap(&mut calls, &ranges::subtract(&self.staged, &reused));
         let mut fresh = Vec::new();
-        for mapping in &plain {
+        for mapping in plain.iter().filter(|mapping| !mapping.is_ring()) {
             let Some(source) = self.inherited.sources.get(&mapping.start) else {
                 fresh.push(mapping);
                 continue;
@@ -192,6 +193,7 @@ impl TracedStub {
             );
         }
         self.tracee.run(self.tracee.leader(), &calls)?;
+        placement::map(&mut self.tracee, mappings, files)?;
         self.old_vdso.iter().try_for_each(|old| self.tracee.write(old.address, &old.code))
     }
 
@@ -297,7 +299,7 @@ pub(super) fn protect(calls: &mut SyscallBatch, mapping: &Mapping) {
     calls.must("protect memory", libc::SYS_mprotect, &arguments);
 }
 
-fn advise(calls: &mut SyscallBatch, mapping: &Mapping) {
+pub(crate) fn advise(calls: &mut SyscallBatch, mapping: &Mapping) {
     for advice in &mapping.advice {
         calls.may(libc::SYS_madvise, &[mapping.start, mapping.range().len(), (*advice).into()]);
     }

@@ -125,7 +125,7 @@ impl DirtyPageTracker {
 
 /// Waits for the transfers that are under way to the memory of `process`. False if it may have asynchronous ones, whose end is unknown.
 fn await_transfers(process: Process) -> Result<bool, Error> {
-    for tid in process.list("task")? {
+    for tid in process.threads()? {
         match ThreadCall::sample(&process.path(&format!("task/{tid}"))) {
             // A stop would disturb some of the calls that only wait, and they have no transfer under way.
             ThreadCall::Known { number, .. } if arch::WAITING_CALLS.contains(&number.cast_unsigned()) => {}

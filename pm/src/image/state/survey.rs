@@ -5,7 +5,7 @@ use crate::image::files::{FileResolver, PathLookupError, locks};
 use crate::image::lender::{children, namespace};
 use crate::image::memory::{MemoryArea, shared_memory};
 use crate::image::process::{Process, credentials_in, shown};
-use crate::image::{Error, arch, memory};
+use crate::image::{Error, arch, memory, rings};
 use crate::pid_space::clock;
 use crate::pid_space::instruction_sets;
 use crate::rights::{MovePolicy, Right, Rights};
@@ -19,8 +19,6 @@ use std::os::unix::fs::MetadataExt;
 pub const THREADS_MAX: usize = 1_024;
 /// Relayed streams, children and lent open files together.
 const LOANS_MAX: usize = 256;
-const RING_OBSTACLE: &str = "it has an io_uring, whose state the kernel does not reveal; most programs, such as \
-    Node.js, do without one if they are started under the sysctl kernel.io_uring_disabled=2, or by ssirun --checkpoint";
 const NAMESPACES: [&str; 7] = ["pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
 
 /// The part of an image that procfs shows.
@@ -42,7 +40,7 @@ pub fn survey(
     missing: &[Vec<u8>],
     is_frozen: bool,
 ) -> Result<ProcessSurvey, Error> {
-    let (status, threads) = (process.status()?, process.list("task")?);
+    let (status, threads) = (process.status()?, process.threads()?);
     if status.field("State").starts_with('Z') {
         return Err(Error::refused("its main thread has exited"));
     }
@@ -78,9 +76,11 @@ pub fn survey(
     image.mappings = memory::mappings(&areas, files, missing, &mut reasons);
     shared_memory::survey(process, &areas, files, &mut image, &mut reasons)?;
     image.children = children::survey(process, files.lender.as_ref(), is_frozen, &mut reasons)?;
+    match rings::survey(process, &areas, is_frozen, &mut image) {
+        Err(Error::Ended) => return Err(Error::Ended),
+        outcome => reasons.extend(outcome.err().into_iter().flat_map(Error::reasons)),
+    }
     classifier.classify(files, is_frozen, &mut image, &mut reasons)?;
-    reasons
-        .extend((classifier.has_ring || areas.iter().any(MemoryArea::is_ring)).then(|| RING_OBSTACLE.into()));
     check_loans(&image, &mut reasons);
     let open = Vec::from_iter(image.descriptions.iter().flat_map(|open| &open.file).map(|file| file.inode));
     let closed = areas.iter().filter(|area| files.is_shared(&area.path) && !open.contains(&area.inode));
@@ -112,7 +112,7 @@ pub fn survey_attributes(process: Process, image: &mut Image) -> Result<Vec<Stri
     let (status, mut reasons) = (process.status()?, Vec::new());
     read_attributes(process, &status, image)?;
     check_process(process, &status, true, &mut reasons)?;
-    check_threads(process, &process.list("task")?, image, &mut reasons)?;
+    check_threads(process, &process.threads()?, image, &mut reasons)?;
     Ok(reasons)
 }
 

@@ -152,6 +152,8 @@ fn exec_params(
     let env = environment(spec, descriptors);
     let others =
         limits.iter().filter(|other| spec.limits.iter().all(|limit| limit.resource != other.resource));
+    let is_stub = !spec.restored_ids.is_empty() || program == crate::pid_space::STUB.as_bytes();
+    let adapt = |limit| if is_stub { crate::image::rings::placement::limit_of_stub(limit) } else { limit };
     Ok(ExecParams {
         candidates: candidates(program, &env)?,
         argv: strings(&spec.argv, "an argument")?,
@@ -160,7 +162,7 @@ fn exec_params(
         umask: spec.umask & 0o777,
         may_restore: !spec.restored_ids.is_empty() || spec.keeps_container,
         may_contain: spec.keeps_container,
-        limits: spec.limits.iter().chain(others).cloned().collect(),
+        limits: spec.limits.iter().chain(others).cloned().map(adapt).collect(),
         uid: credentials.uid,
         gid: credentials.gid,
         groups: credentials.groups,

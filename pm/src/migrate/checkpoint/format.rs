@@ -292,7 +292,7 @@ pub enum Version {
     First = 1,
     /// Release 0.4 has added shared pages, the files of sockets, and mapped locks.
     Second = 2,
-    /// Release 0.5 has added closed TCP connections, an ignored SIGTRAP, and `/proc/self/mem`.
+    /// Release 0.5 has added closed TCP connections, an ignored SIGTRAP, `/proc/self/mem`, and io_urings.
     Third = 3,
 }
 

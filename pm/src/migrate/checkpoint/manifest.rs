@@ -86,7 +86,7 @@ pub struct WrittenFile {
 /// Why the image holds something that only a migration can carry. Whatever is not listed as restorable is refused.
 pub fn obstacles(image: &Image) -> Vec<String> {
     use DescriptionKind::*;
-    const RESTORABLE: [DescriptionKind; 12] = [
+    const RESTORABLE: [DescriptionKind; 13] = [
         File,
         Device,
         Stream,
@@ -99,6 +99,7 @@ pub fn obstacles(image: &Image) -> Vec<String> {
         SocketPair,
         Segment,
         OwnMemory,
+        Ring,
     ];
     let is_lent =
         |file: &Option<FileId>| file.as_ref().is_some_and(|file| file.is_lent || file.loan.is_some());
@@ -112,8 +113,9 @@ pub fn obstacles(image: &Image) -> Vec<String> {
         };
         reasons.push(format!("descriptor {} is {what}", open.number));
     }
-    let writes_file =
-        |mapping: &Mapping| mapping.may_write && mapping.file.is_some() && !mapping.is_segment();
+    let writes_file = |mapping: &Mapping| {
+        mapping.may_write && mapping.file.is_some() && !mapping.is_segment() && !mapping.is_ring()
+    };
     let checks = [
         (!image.children.is_empty(), "it has child processes"),
         (image.mappings.iter().any(writes_file), "it has a writable shared mapping of a file"),
@@ -155,7 +157,11 @@ pub fn is_restorable(image: &Image, address: u64) -> bool {
 
 pub fn version_of(image: &Image) -> Version {
     let has_own_memory = image.descriptions.iter().any(|open| open.kind() == DescriptionKind::OwnMemory);
-    if has_own_memory || image.ignores_trap() { Version::Third } else { Version::First }
+    if has_own_memory || image.ignores_trap() || !image.rings.is_empty() {
+        Version::Third
+    } else {
+        Version::First
+    }
 }
 
 impl Manifest {

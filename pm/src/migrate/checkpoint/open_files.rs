@@ -139,7 +139,9 @@ pub fn compare(
     let open = descriptions.iter_mut().filter(|open| open.kind() == DescriptionKind::File);
     let open = open.map(|open| &mut open.file).chain([directory]).flatten().map(|file| (file, false));
     let mapped = mappings.iter_mut().flat_map(|mapping| &mut mapping.file).map(|file| (file, true));
-    for (then, is_mapped) in open.chain(mapped).filter(|(file, _)| file.segment.is_none()) {
+    for (then, is_mapped) in
+        open.chain(mapped).filter(|(file, _)| file.segment.is_none() && file.ring.is_none())
+    {
         let path = shown(&then.path);
         let Some(now) = files.identify(&then.path).filter(|now| now.is_directory == then.is_directory) else {
             reasons.insert(format!("{path} is missing, or you may not read it"));
