@@ -31,12 +31,16 @@ fn run(directory: &Path, disk: &Path) -> Result<TestSummary, Error> {
     paths::build("build --workspace --bins --test cluster")?;
     let program = directory.join("clocks");
     Cmd::line("cc -O1 -o").args([&program, &sources.join("clocks.c")]).checked()?;
+    let rings = directory.join("rings");
+    let source = paths::root().join("tests/tests/cluster/migration/ring.c");
+    Cmd::line("cc -o").args([&rings, &source]).checked()?;
     for (machine, part) in [(older, "save"), (newer, "resume")] {
         let line = format!(
-            "BUILT={} MODULES={} PROGRAM={} exec bash {} {part}",
+            "BUILT={} MODULES={} PROGRAM={} RINGS={} exec bash {} {part}",
             quoted(paths::built("")?),
             quoted(machine.module_root()),
             quoted(&program),
+            quoted(&rings),
             quoted(sources.join("guest.sh")),
         );
         let script = GuestScript { title: TITLE.into(), line, timeout: TIMEOUT };

@@ -1,5 +1,5 @@
 # `save` starts a node, and saves a process and a job of two ranks. `resume` continues them, saves them once more, and
-# lets them end. $BUILT, $MODULES and $PROGRAM are set.
+# lets them end. $BUILT, $MODULES, $PROGRAM and $RINGS are set.
 set -eu
 
 # True once each of the files has at least three more lines than it has now.
@@ -32,8 +32,20 @@ restart_both() {
     start_job
 }
 
+# Kernels differ in how they map an io_uring, so each saves and restarts a process that has some.
+restart_rings() {
+    local pid code=0
+    coproc { exec "$RINGS"; }
+    read -r pid <&"${COPROC[0]}"
+    ssi checkpoint "$pid" /ssi/rings --kill
+    wait
+    echo | ssi restart /ssi/rings || code=$?
+    [ $code = 7 ]
+}
+
 case $1 in
 view-save)
+    restart_rings
     touch single.out job.out
     "$PROGRAM" >> single.out &
     echo $! > pid
@@ -51,6 +63,10 @@ view-resume)
     for numbers in "$(cat single.out)" "$(sed -n 's/^.0. //p' job.out)" "$(sed -n 's/^.1. //p' job.out)"; do
         [ "$numbers" = "$(seq "$(wc -l <<< "$numbers")")" ]
     done
+    # The two kernels lay out its queues differently.
+    refusal=$(ssi restart /ssi/rings 2>&1 < /dev/null) && exit 1
+    [[ $refusal = *"use the earlier kernel"* ]]
+    restart_rings
     ;;
 *)
     export PATH=$BUILT:$PATH SSI_DIR=/tmp/disk/node
