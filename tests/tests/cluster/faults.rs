@@ -62,6 +62,30 @@ fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
 }
 
 #[test]
+fn a_job_that_needs_a_stalled_node_waits_for_it() {
+    let cluster = cluster!(3, "--lease=10s", "--failure-timeout=60s");
+    let mut watch = ViewWatcher::on(&cluster, [1], WAIT_LIMIT);
+    let paused_supervisor = cluster.unkept(2);
+    let data = cluster.process(2, "ssid-data");
+    let end = || signal(&data, Signal::KILL);
+    watch.time("node 2 is STALLED", WAIT_LIMIT, end, |view| is(view, 2, NodeState::Stalled));
+    assert_eq!(cluster.ok(1, "cd /; ssirun -hosts node3 hostname"), "node3");
+    let jobs = ["-hosts node1,node2,node3", "--nodes 3", "-n 3 -ppn 1"].map(|options| {
+        let mut command =
+            cluster.command(1, &["sh", "-c", &format!("cd /; ssirun {options} hostname | sort")]);
+        let mut job = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut first = String::new();
+        BufReader::new(job.stderr.as_mut().unwrap()).read_line(&mut first).unwrap();
+        assert!(first.ends_with("waiting for the STALLED node2\n"), "{options}: {first}");
+        job
+    });
+    drop(paused_supervisor);
+    for job in jobs {
+        assert_eq!(job.wait_with_output().unwrap().stdout, b"node1\nnode2\nnode3\n");
+    }
+}
+
+#[test]
 fn commands_wait_for_a_slow_restart_but_not_for_a_stopped_node() {
     let cluster = cluster!(1);
     let running_shell = || {

@@ -2,6 +2,7 @@
 
 mod mpiexec_syntax;
 mod options;
+mod stalls;
 mod values;
 
 pub use mpiexec_syntax::normalize;
@@ -37,7 +38,15 @@ impl Ssirun {
         let sockets = SocketPaths::find(dir)?;
         let (mut recovered, began) = (None, Instant::now());
         loop {
-            let (mut launch, registry) = self.place(&sockets, &programs, recovered.take())?;
+            let placing = Instant::now();
+            let (mut launch, registry) = loop {
+                // A job that goes back to its last save makes do with the nodes that are UP.
+                let ((table, local), may_wait) = (view(&sockets)?, recovered.is_none());
+                match self.place(&sockets, (&table, NodeId(local)), &programs, recovered.take()) {
+                    Err(error) if may_wait => stalls::outwait(&sockets, &table, error, placing)?,
+                    placed => break placed?,
+                }
+            };
             if self.every.is_some() {
                 launch.timeout = launch
                     .timeout
@@ -83,11 +92,11 @@ impl Ssirun {
     fn place(
         &self,
         sockets: &SocketPaths,
+        (table, local): (&View, NodeId),
         programs: &[ProgramArgs],
         recovered: Option<Checkpoint>,
     ) -> Result<(LaunchSpec, registry::Client), crate::Error> {
-        let (table, local) = view(sockets)?;
-        let mut resolver = Resolver::new(&table, NodeId(local));
+        let mut resolver = Resolver::new(table, local);
         let mut launch = self.launch();
         launch.allocation = Allocation::from_environment(&mut resolver)?;
         let open = |path: &Path| recovered.map_or_else(|| Checkpoint::open(path, BTreeMap::new()), Ok);
@@ -104,10 +113,10 @@ impl Ssirun {
         )?;
         let map_by = self.map_by.unwrap_or_default();
         let mut policy = PlacementOptions {
-            view: &table,
+            view: table,
             allocation: launch.allocation.as_ref(),
             per_node: self.ppn.filter(|count| *count > 0).or(map_by.per_node).or(self.pernode.then_some(1)),
-            nodes: self.nodes.or_else(|| self.saved_nodes(&launch, &table, &parts)),
+            nodes: self.nodes.or_else(|| self.saved_nodes(&launch, table, &parts)),
             cores_per_rank,
             cyclic: map_by.cyclic,
             oversubscribe: self.oversubscribe || map_by.oversubscribe,
@@ -121,7 +130,7 @@ impl Ssirun {
         let suitable = programs.iter().map(|program| {
             let directory = program.wdir.as_deref().or(self.first.wdir.as_deref()).unwrap_or(Path::new(""));
             let builds = ProgramBuilds::find(&program.command[0], directory);
-            arch::suitable(&table, builds.as_ref(), program.arch.as_deref())
+            arch::suitable(table, builds.as_ref(), program.arch.as_deref())
         });
         let suitable: Vec<_> = suitable.collect::<Result<_, _>>()?;
         policy.restrict(&mut parts, &suitable)?;
@@ -147,7 +156,7 @@ impl Ssirun {
         }
         let inherited = crate::daemon::view::environment::inherited(sockets).into_iter().collect();
         for (program, nodes) in programs.iter().zip(placed) {
-            program.check_arch(&table, &nodes)?;
+            program.check_arch(table, &nodes)?;
             launch.apps.push(App {
                 command: program.command.clone(),
                 env: self.environment(program, &inherited),
