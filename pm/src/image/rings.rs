@@ -1,8 +1,8 @@
 //! Reads the io_urings of libuv, and so of Node.js, and makes them anew.
 //!
-//! The kernel reveals neither the options of a ring nor its pending requests, so most rings cannot move. But libuv gives
-//! each event loop a ring without options, only to batch `epoll_ctl`, and waits for each batch. All the state of such a
-//! ring is in the memory that it shares with the process, and in the number of requests that it has served.
+//! The kernel reveals neither the options of a ring nor its pending requests, so most rings cannot move. But libuv
+//! gives each event loop a ring without options, only to batch `epoll_ctl`, and waits for each batch. All the state of
+//! such a ring is in the memory that it shares with the process, and in the number of requests that it has served.
 
 pub mod placement;
 
