@@ -21,6 +21,11 @@ pub struct Sharers {
     had_children: bool,
 }
 
+/// False if a comparison has failed because the descriptor has been closed, or its process has ended.
+fn may_be_open(error: std::io::Error) -> bool {
+    !matches!(error.raw_os_error(), Some(libc::EBADF | libc::ESRCH))
+}
+
 impl Sharers {
     pub fn of(&self, open: &OpenDescriptor) -> Sharing {
         self.known.get(&(open.number, open.path.clone())).copied().unwrap_or_default()
@@ -50,7 +55,7 @@ impl Sharers {
                 let Ok(path) = other.link(&name) else { continue };
                 for open in wanted.iter().filter(|open| open.path == path) {
                     let same = || inject::same_description((process.0, open.number), (other.0, number));
-                    if open.metadata.file_type().is_fifo() || same().unwrap_or(true) {
+                    if open.metadata.file_type().is_fifo() || same().unwrap_or_else(may_be_open) {
                         let mode = other.path(&name).symlink_metadata().map_or(0, |link| link.mode());
                         let reads = mode & libc::S_IRUSR != 0 && !is_migrate_command(other) && other.exists();
                         let sharing = self.known.entry(key(open)).or_default();

@@ -259,3 +259,23 @@ fn a_process_stays_if_its_limits_leave_no_room_for_a_shadow() {
         }
     }
 }
+
+#[test]
+fn descriptors_that_a_neighbour_closes_are_not_taken_for_shared_ones() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let program = r#"
+import os, subprocess, sys
+def start(code):
+    line = [sys.executable, "-c", "import os\n" + code]
+    child = subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    child.stdout.readline()
+    return child
+own = start("[os.eventfd(0) for _ in range(200)]; print(flush=True); input()")
+neighbour = start("print(flush=True)\nwhile True: [os.close(n) for n in [os.eventfd(0) for _ in range(200)]]")
+codes = {subprocess.run(["migrate", "--check", str(own.pid)], stdout=sys.stderr).returncode for _ in range(10)}
+own.kill(), neighbour.kill(), print(codes)"#;
+    assert_eq!(cluster.ok(1, &format!("cd /; /usr/bin/python3 -c '{program}'")), "{0}");
+}
