@@ -10,7 +10,7 @@ pub mod sockets;
 
 use super::files::locks;
 use super::files::{self, FileResolver, PathLookupError};
-use super::lender::children;
+use super::lender::{children, relayed};
 use super::process::{Process, shown};
 use super::{Error, ErrorContext};
 use crate::procfs::stat::TERMINAL;
@@ -142,6 +142,7 @@ impl DescriptorClassifier {
         let has_own_streams = matches!(self.streams, StandardStreams::Own);
         let matters = |open: &&OpenDescriptor| {
             open.metadata.is_file()
+                || open.metadata.file_type().is_socket()
                 || open.device().is_none()
                     && !open.metadata.is_dir()
                     && !(has_own_streams && open.number <= 2)
@@ -306,7 +307,12 @@ impl DescriptorClassifier {
         }
         let kind = open.metadata.file_type();
         // A relayed stream becomes a pipe, so one that can seek is treated like any other descriptor.
-        if is_own_stream && !(kind.is_file() || kind.is_dir() || kind.is_block_device()) {
+        // So is a connection that only this process has, since shutdown(2) does nothing on a pipe.
+        let is_connection = || {
+            let can_relay = |socket| relayed::obstacle(&socket, false).is_none();
+            kind.is_socket() && sharer.is_none() && self.process.descriptor(open.number).is_ok_and(can_relay)
+        };
+        if is_own_stream && !(kind.is_file() || kind.is_dir() || kind.is_block_device() || is_connection()) {
             return Ok(of_kind(DescriptionKind::Stream, open.number));
         }
         if open.path.starts_with(b"pipe:") || open.path.starts_with(b"socket:") {

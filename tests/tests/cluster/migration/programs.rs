@@ -77,3 +77,27 @@ fn streams_lose_no_byte_while_their_reader_stalls() {
     script.send("");
     assert_eq!(script.line(), expected);
 }
+
+#[test]
+fn a_child_whose_streams_are_socket_pairs_can_still_shut_them_down() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let program = r#"
+import socket, subprocess, sys
+code = """import os, socket
+os.write(1, b"a"); os.write(1, os.read(0, 1)); socket.socket(fileno=os.dup(1)).shutdown(socket.SHUT_WR)
+os._exit(len(os.read(0, 1)) + 7)"""
+for route in ["2"], ["2", "3"], ["2", "1"]:
+    (ours, theirs), (output, written) = socket.socketpair(), socket.socketpair()
+    child = subprocess.Popen([sys.executable, "-c", code], stdin=theirs, stdout=written)
+    theirs.close(), written.close(), output.recv(1)
+    for node in route:
+        subprocess.run(["migrate", str(child.pid), node], check=True, stdout=sys.stderr)
+    ours.send(b"b")
+    rest = output.makefile().read()
+    ours.shutdown(socket.SHUT_WR)
+    print(rest, child.wait())"#;
+    assert_eq!(cluster.ok(1, &format!("cd /; /usr/bin/python3 -c '{program}'")), "b 7\nb 7\nb 7");
+}
