@@ -10,14 +10,15 @@ use crate::image::state::{restore, survey};
 use crate::image::tracee::Tracee;
 use crate::image::{Error, ErrorContext, memory, refuse_if_any};
 use crate::procfs::LOCAL_PROC;
-use crate::sys::{inject, limits};
-use crate::wire::process_image::{Image, Mapping, ThreadCredentials};
+use crate::sys::{inject, limits, null};
+use crate::wire::process_image::{DescriptionKind, Image, Mapping, ThreadCredentials};
 use crate::wire::ranges::Range;
+use crate::wire::stream::STDIN;
 use crate::wire::{ProcessClocks, ranges};
 use base::status::StatusFile;
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 use std::fs::File;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 
 /// The limits that hold a process's cluster rights, and its membership of a job or service.
 const MARKS: [u32; 2] = [libc::RLIMIT_LOCKS, libc::RLIMIT_RTTIME];
@@ -81,7 +82,8 @@ pub fn rebuild(
     image.cpu_numbers.take_if(|numbers| numbers.are_native_in(stub.tracee.process));
     let user = crate::wire::Credentials { uid: rustix::process::geteuid().as_raw(), ..Default::default() };
     memory::copies::add_segments(&mut image);
-    let (opened, mapped) = reopen::open_all(&image, &mut files, &user)?;
+    let (mut opened, mapped) = reopen::open_all(&image, &mut files, &user)?;
+    replace_watched_null(&stub.tracee, &image, &mut opened.descriptions)?;
     stub.lay_out(&image.mappings, &[], &mapped)?;
     stub.keep_sparse(&sparse_pages(&manifest.pages))?;
     let mut filled = Vec::new();
@@ -99,6 +101,29 @@ pub fn rebuild(
     restore::restore(&mut stub.tracee, &image, &opened, &ProcessClocks::default(), false)?;
     repairs.apply()?;
     Ok(repairs.warnings)
+}
+
+/// An epoll cannot watch /dev/null. As an input, a pipe that has ended reads the same.
+fn replace_watched_null(stub: &Tracee, image: &Image, opened: &mut [Option<OwnedFd>]) -> Result<(), Error> {
+    let watches = || image.descriptions.iter().flat_map(|open| &open.event).flat_map(|epoll| &epoll.watches);
+    for open in image.descriptors.iter().filter(|open| watches().any(|watch| watch.descriptor == open.number))
+    {
+        let (index, description) =
+            (open.description as usize, &image.descriptions[open.description as usize]);
+        if description.kind() != DescriptionKind::Stream
+            || !stub.descriptor(description.index).is_ok_and(null::is_null)
+        {
+            continue;
+        }
+        if description.index != STDIN {
+            return Err(Error::refused(format!(
+                "it waits to write to descriptor {}, which /dev/null does not allow; give it a pipe or a file",
+                open.number
+            )));
+        }
+        opened[index] = Some(std::io::pipe().context("replace /dev/null")?.0.into());
+    }
+    Ok(())
 }
 
 /// Gives the stub the process's program file and thread ids.

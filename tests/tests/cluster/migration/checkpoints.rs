@@ -264,3 +264,18 @@ while True:
         cluster.sh(1, &format!("kill -0 {pid}")).code == 1
     });
 }
+
+#[test]
+fn an_event_loop_that_waits_for_input_sees_the_end_of_dev_null() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let program = "import os, select
+loop = select.epoll(); loop.register(0, select.EPOLLIN); print(os.getpid(), flush=True)
+loop.poll(); print(os.read(0, 9))";
+    let script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -c '{program}'; echo ended"));
+    cluster.ok(1, &format!("ssi checkpoint {} /ssi/image --kill", script.line()));
+    assert_eq!(script.line(), "ended");
+    assert_eq!(cluster.ok(1, "ssi restart /ssi/image </dev/null"), "b''");
+}
