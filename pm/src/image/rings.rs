@@ -140,7 +140,13 @@ impl Ring {
         let own = areas.iter().filter(|area| area.is_ring() && area.object() == object && area.is_shared());
         let mut parts = Vec::from_iter(own.map(|area| (area.mapping().offset, area.range.len() as usize)));
         parts.sort_unstable();
-        require(parts == [(QUEUES, layout.bytes()), (REQUESTS, REQUESTS_BYTES)])?;
+        let whole = [(QUEUES, layout.bytes()), (REQUESTS, REQUESTS_BYTES)];
+        if parts.len() < whole.len() && parts.iter().all(|part| whole.contains(part)) {
+            return Err(Error::refused(format!(
+                "{OBSTACLE}; if it was just starting or ending a thread, try again"
+            )));
+        }
+        require(parts == whole)?;
         require(matches!(open.info.field("SqThread"), "" | "-1"))?;
         require(open.info.number("UserFiles", 10) == 0 && open.info.number("UserBufs", 10) == 0)?;
 

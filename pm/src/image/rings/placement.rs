@@ -35,24 +35,24 @@ fn setting(name: &str) -> u64 {
     text.trim().parse().unwrap_or(0)
 }
 
+/// Why [`map`] would fail under these limits.
+pub fn obstacle(limits: &[ResourceLimit]) -> Option<&'static str> {
+    let is_bound =
+        |limit: &ResourceLimit| limit.resource == libc::RLIMIT_AS && limit.hard != libc::RLIM_INFINITY;
+    let reason = "its io_uring cannot be mapped again under a hard limit on addresses (ulimit -v)";
+    limits.iter().any(is_bound).then_some(reason)
+}
+
 /// Makes sure that [`map`] will work in a shadow that becomes a stub, since the process is lost if it fails there.
 pub fn prepare_shadow(shadow: Process) -> Result<(), Error> {
     let own = limits::in_text(&shadow.text("limits")?);
-    let of = |resource| own.iter().find(|limit| limit.resource == resource).ok_or(Error::Ended);
     let personality = i32::from_str_radix(shadow.text("personality")?.trim(), 16).unwrap_or(0);
-    let checks = [
-        (of(libc::RLIMIT_AS)?.hard != libc::RLIM_INFINITY, "a hard limit on addresses (ulimit -v)"),
-        (
-            personality & libc::ADDR_COMPAT_LAYOUT != 0 || setting("legacy_va_layout") != 0,
-            "the legacy layout",
-        ),
-    ];
-    let causes = checks.into_iter().filter(|check| check.0).map(|check| check.1);
-    refuse_if_any(
-        causes.map(|cause| format!("its io_uring cannot be mapped again under {cause}")).collect(),
-    )?;
+    let is_legacy = personality & libc::ADDR_COMPAT_LAYOUT != 0 || setting("legacy_va_layout") != 0;
+    let legacy =
+        is_legacy.then_some("its io_uring cannot be mapped again under the legacy layout of addresses");
+    refuse_if_any(obstacle(&own).into_iter().chain(legacy).map(String::from).collect())?;
     // For other users the stub is set-user-id, so the kernel lowers the limit itself.
-    let stack = of(libc::RLIMIT_STACK)?;
+    let stack = own.get(libc::RLIMIT_STACK as usize).ok_or(Error::Ended)?;
     if stack.soft > STACK_LIMIT_MAX && shadow.credentials()?.uids.first() == Some(&0) {
         native::set_limit(shadow.0, &limit_of_stub(stack.clone()))
             .context("lower the limit of its shadow's stack")?;

@@ -12,6 +12,7 @@ use crate::image::hooks::{call_sites, cpu_numbers, device};
 use crate::image::memory::reader::PageReader;
 use crate::image::memory::tracking::DirtyPageTracker;
 use crate::image::process::{Process, credentials_in, shown};
+use crate::image::rings::placement;
 use crate::image::state::survey::ProcessSurvey;
 use crate::image::state::{capture, survey};
 use crate::image::tracee::Tracee;
@@ -249,6 +250,9 @@ impl Saver {
             return Err(Error::Ended);
         }
         survey.reasons.extend(manifest::obstacles(&survey.image));
+        if !survey.image.rings.is_empty() {
+            survey.reasons.extend(placement::obstacle(&survey.image.limits).map(String::from));
+        }
         if credentials_in(&survey.status).uids.windows(2).any(|pair| pair[0] != pair[1]) {
             survey.reasons.push("it runs set-user-id".into());
         }

@@ -64,12 +64,14 @@ fn a_ring_with_state_in_the_kernel_is_refused() {
 }
 
 #[test]
-fn a_process_whose_rings_could_not_be_mapped_at_home_stays_away() {
+fn a_process_whose_rings_could_not_be_mapped_again_is_neither_sent_home_nor_saved() {
     let Some(dir) = compile_source("ring", &[]) else { return };
     let cluster = cluster!(2);
     let Some((mut script, pid)) = start(&cluster, &dir, "ulimit -v 4000000;", "") else { return };
     cluster.ok(1, &format!("migrate {pid} 2"));
-    let ran = cluster.sh(1, &format!("migrate {pid} 1"));
-    assert!(ran.code == 1 && ran.err.contains("ulimit -v"), "{ran:?}");
+    for command in [format!("migrate {pid} 1"), format!("ssi checkpoint --kill {pid} /ssi/image")] {
+        let ran = cluster.sh(1, &command);
+        assert!(ran.code != 0 && ran.err.contains("ulimit -v"), "{ran:?}");
+    }
     assert_eq!((script.node(), script.finish()), (2, "status 7".into()));
 }
