@@ -86,6 +86,35 @@ fn a_job_that_needs_a_stalled_node_waits_for_it() {
 }
 
 #[test]
+fn a_step_waits_for_a_stalled_node_and_a_job_that_can_never_fit_does_not() {
+    let cluster = cluster!(2, "--lease=10s", "--failure-timeout=60s");
+    let mut watch = ViewWatcher::on(&cluster, [1], WAIT_LIMIT);
+    let inside = "hostname; read go; srun hostname 2>&1 </dev/null";
+    let line = format!("cd /; exec ssi slurm salloc -Q -N2 sh -c '{inside}'");
+    let mut command = cluster.command(1, &["sh", "-c", &line]);
+    let mut job = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(job.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "node1");
+    let paused_supervisor = cluster.unkept(2);
+    let data = cluster.process(2, "ssid-data");
+    let end = || signal(&data, Signal::KILL);
+    watch.time("node 2 is STALLED", WAIT_LIMIT, end, |view| is(view, 2, NodeState::Stalled));
+    for (options, waits) in
+        [("--nodes 3", false), ("--dry-run -H node2", false), ("--timeout 1 -H node2", true)]
+    {
+        let ran = cluster.sh(1, &format!("cd /; ssirun {options} true"));
+        assert!(ran.code == 1 && ran.err.contains("waiting") == waits, "{options}: {ran:?}");
+    }
+    std::io::Write::write_all(job.stdin.as_mut().unwrap(), b"go\n").unwrap();
+    assert_eq!(lines.next().unwrap(), "srun: waiting for the STALLED node2");
+    drop(paused_supervisor);
+    let mut names = Vec::from_iter(lines);
+    names.sort();
+    assert_eq!(names, ["node1", "node2"]);
+    assert!(job.wait().unwrap().success());
+}
+
+#[test]
 fn commands_wait_for_a_slow_restart_but_not_for_a_stopped_node() {
     let cluster = cluster!(1);
     let running_shell = || {

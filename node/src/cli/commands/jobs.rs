@@ -10,6 +10,7 @@ pub(super) mod save;
 mod settings;
 pub(crate) mod slurm;
 pub mod ssirun;
+mod stalls;
 mod submit;
 mod submitted;
 pub(super) mod usage;

@@ -2,13 +2,13 @@
 
 mod mpiexec_syntax;
 mod options;
-mod stalls;
 mod values;
 
 pub use mpiexec_syntax::normalize;
 pub use options::Ssirun;
 
 use super::save;
+use super::stalls::{self, Patience};
 use crate::cli::commands::CommandResult;
 use crate::client::view;
 use crate::error::UsageError;
@@ -38,12 +38,16 @@ impl Ssirun {
         let sockets = SocketPaths::find(dir)?;
         let (mut recovered, began) = (None, Instant::now());
         loop {
-            let placing = Instant::now();
+            let patience = Patience::new("ssirun", self.launch().timeout);
             let (mut launch, registry) = loop {
                 // A job that goes back to its last save makes do with the nodes that are UP.
-                let ((table, local), may_wait) = (view(&sockets)?, recovered.is_none());
+                let ((table, local), may_wait) = (view(&sockets)?, recovered.is_none() && !self.dry_run);
                 match self.place(&sockets, (&table, NodeId(local)), &programs, recovered.take()) {
-                    Err(error) if may_wait => stalls::outwait(&sockets, &table, error, placing)?,
+                    Err(error) if may_wait && stalls::may_explain(&table, &error) => {
+                        if !patience.outwait(&sockets, &table, |_| true)? {
+                            return Err(error);
+                        }
+                    }
                     placed => break placed?,
                 }
             };
