@@ -333,6 +333,15 @@ fn state_of(thread: &Path) -> ThreadState {
     }
 }
 
+/// How often each of the threads that still exist has gone to sleep. `None` if one of them is runnable.
+pub(super) async fn sleep_counts(threads: BTreeSet<PathBuf>) -> Option<Vec<String>> {
+    let count = |status: StatusFile| {
+        (!status.field("State").starts_with('R')).then(|| status.field("voluntary_ctxt_switches").to_owned())
+    };
+    let status = |thread: &PathBuf| std::fs::read(thread.join("status")).map(StatusFile::new);
+    host::spawn_blocking(move || threads.iter().flat_map(status).map(count).collect()).await.ok()?
+}
+
 /// Waits until each thread has slept or run. Returns those that have ended or compute, and so have stopped reading.
 /// `through_pages`: a wait for a page does not count as sleep.
 pub(super) async fn outwait(threads: BTreeSet<PathBuf>, through_pages: bool) -> BTreeSet<PathBuf> {

@@ -6,27 +6,34 @@
 //! Invariant: no size is raised or lowered from the choice of such a reply's size until its caller has stored it.
 //! Except in a truncation, the kernel has that size already.
 
-use super::growth::{PagedFile, outwait};
+use super::growth::{PagedFile, outwait, sleep_counts};
 use super::last_page::tail_after;
 use super::locked_pages::INVALIDATION_WAIT;
 use super::{KernelCache, RETRY_PAUSE};
 use crate::model::Attr;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use tokio::sync::OwnedMutexGuard;
+use std::pin::pin;
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 /// While it exists, the daemon does not raise or lower the kernel's size of the file.
 pub struct HeldSize {
     turn: OwnedMutexGuard<()>,
     ino: u64,
-    /// The reply lowers the kernel's size to this.
-    lowered: Option<u64>,
+    lowered: Option<Lowering>,
+}
+
+/// A reply that lowers the kernel's size.
+struct Lowering {
+    size: u64,
+    /// It keeps paused appends from going on.
+    awaited: watch::Receiver<()>,
 }
 
 impl HeldSize {
     fn note_lowering(&mut self, file: &mut PagedFile, size: u64) {
-        self.lowered = Some(size);
+        self.lowered = Some(Lowering { size, awaited: file.last_page.awaited_lowerings.subscribe() });
         file.last_page.lowered.push(size);
     }
 
@@ -40,9 +47,18 @@ impl HeldSize {
         };
         outwait(callers.clone(), false).await;
         drop(turn);
-        let Some(size) = lowered else { return };
+        let Some(Lowering { size, awaited }) = lowered else { return };
         if !tail_after(size).is_empty() {
-            outwait(callers, true).await;
+            let mut gone_on = pin!(outwait(callers.clone(), true));
+            tokio::select! {
+                biased;
+                _ = &mut gone_on => {}
+                // The caller's next system call may be waiting for the inode's lock, which a pause of appends holds.
+                () = kernel.await_other_waits(ino, size, &callers) => {
+                    drop(awaited);
+                    gone_on.await;
+                }
+            }
             kernel.invalidate_pages(ino, tail_after(size)).await;
         }
         kernel.with_last_page(ino, |page| {
@@ -52,6 +68,19 @@ impl HeldSize {
 }
 
 impl KernelCache {
+    /// Returns when the threads have slept through an invalidation of the page in which `size` ends. Its unlocking
+    /// would have woken them, so they wait for something else. The clock only decides when that is tried.
+    async fn await_other_waits(&self, ino: u64, size: u64, threads: &BTreeSet<PathBuf>) {
+        loop {
+            sleep(INVALIDATION_WAIT).await;
+            let Some(before) = sleep_counts(threads.clone()).await else { continue };
+            Box::pin(self.invalidate_all_of(ino, tail_after(size))).await;
+            if sleep_counts(threads.clone()).await == Some(before) {
+                return;
+            }
+        }
+    }
+
     /// `None` if no handle reads the file's pages.
     async fn hold_size(&self, ino: u64) -> Option<HeldSize> {
         self.with_paged_file(ino, |_| ())?;
@@ -117,5 +146,53 @@ impl KernelCache {
             drop(held);
             self.grow_first(attr.ino, attr.size).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::state::CacheState;
+    use std::path::Path;
+    use std::sync::Arc;
+
+    const INO: u64 = 7;
+
+    fn set_state(thread: &Path, state: char) {
+        std::fs::write(thread.join("new"), format!("State:\t{state}\nvoluntary_ctxt_switches:\t3\n"))
+            .unwrap();
+        std::fs::rename(thread.join("new"), thread.join("status")).unwrap();
+    }
+
+    /// A kernel whose size has been lowered by a reply to a thread in this state, and that thread's directory.
+    async fn lowered_for(state: char) -> (Arc<KernelCache>, tempfile::TempDir) {
+        let thread = tempfile::tempdir().unwrap();
+        std::fs::write(thread.path().join("stat"), std::fs::read("/proc/self/stat").unwrap()).unwrap();
+        set_state(thread.path(), state);
+        let device = std::fs::File::options().write(true).open("/dev/null").unwrap();
+        let cache = CacheState::new(base::NodeId(1), Box::new(vec![0; 10_000]));
+        let kernel = KernelCache::new(Arc::new(cache.into()), fuse::Notifier::new(Arc::new(device.into())));
+        kernel.note_paged_reader(INO, 1, None);
+        kernel.with_paged_file(INO, |file| file.note_size(5_000));
+        let held = kernel.lower_size(INO, 5_000, 100).await.unwrap();
+        let (own, directory) = (kernel.clone(), thread.path().to_owned());
+        tokio::spawn(async move { held.release(&own, Some(directory)).await });
+        (kernel, thread)
+    }
+
+    #[tokio::test]
+    async fn appends_stay_paused_until_a_stalled_caller_has_had_the_last_page() {
+        let (kernel, thread) = lowered_for('R').await;
+        assert!(timeout(3 * INVALIDATION_WAIT, kernel.outwait_pauses(INO)).await.is_err());
+        set_state(thread.path(), 'S');
+        kernel.outwait_pauses(INO).await;
+        assert_eq!(kernel.with_last_page(INO, |page| page.lowered.len()), Some(0));
+    }
+
+    #[tokio::test]
+    async fn appends_do_not_stay_paused_for_a_caller_that_waits_for_the_pause() {
+        let (kernel, _thread) = lowered_for('D').await;
+        timeout(100 * INVALIDATION_WAIT, kernel.outwait_pauses(INO)).await.unwrap();
+        assert_eq!(kernel.with_last_page(INO, |page| page.lowered.clone()), Some(vec![100]));
     }
 }

@@ -6,6 +6,7 @@
 use crate::host::page_bytes;
 use rangemap::RangeSet;
 use std::ops::Range;
+use tokio::sync::watch;
 
 /// The bytes from a size to the end of its page.
 pub(super) fn tail_after(size: u64) -> Range<u64> {
@@ -59,6 +60,8 @@ pub struct LastPage {
     suspects: RangeSet<u64>,
     /// The sizes in lowering replies whose callers may still zero the rest of the page.
     pub(super) lowered: Vec<u64>,
+    /// Each of those has a receiver, unless its caller is known to wait for something other than the page.
+    pub(super) awaited_lowerings: watch::Sender<()>,
     /// Beyond this, the file has grown only by zeros.
     data_end: u64,
     /// The size that a truncation or an allocation on this node is asking for.

@@ -5,15 +5,13 @@
 //!
 //! Invariant: no last page is filled from before such an append drops its pages until its caller has stored the size.
 
+use super::KernelCache;
 use super::growth::outwait;
-use super::locked_pages::INVALIDATION_WAIT;
-use super::{KernelCache, RETRY_PAUSE};
 use crate::cache::inodes::Overshoot;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 
 /// To be dropped after the append's reply.
 pub struct UnansweredAppend {
@@ -74,12 +72,9 @@ impl KernelCache {
     pub async fn outwait_pauses(&self, ino: u64) {
         let _ = self.pauses.0.subscribe().wait_for(|all| !all.contains(&ino)).await;
         // The caller of a lowering reply would zero what is appended before it has had the last page.
-        let lowered = async {
-            while self.with_last_page(ino, |page| page.lowered.is_empty()) == Some(false) {
-                sleep(RETRY_PAUSE).await;
-            }
-        };
-        let _ = timeout(INVALIDATION_WAIT, lowered).await;
+        if let Some(lowerings) = self.with_last_page(ino, |page| page.awaited_lowerings.clone()) {
+            lowerings.closed().await;
+        }
     }
 
     /// To be called when an append has been executed, before it gives up its lock and drops its pages.
