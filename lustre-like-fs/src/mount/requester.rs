@@ -8,7 +8,7 @@ mod written_pages;
 
 use super::pending::PendingRequest;
 use super::processes::ProcessAccess;
-use crate::cache::{IoGuard, LockDemand, PagedFile};
+use crate::cache::{Cache, IoGuard, LockDemand, PagedFile};
 use crate::client::{CallerContext, Client};
 use crate::model::Error;
 use std::ops::Range;
@@ -44,9 +44,7 @@ impl Requester<'_> {
         pages: &Range<u64>,
     ) -> Result<Option<IoGuard>, Error> {
         let mut _passed = None;
-        // The last daemon may have answered a repeated request, and so unlocked its pages.
-        if let Some(cache) =
-            self.client.cache().filter(|cache| !cache.predecessor.has_read(self.caller.operation.sequence))
+        if let Some(cache) = self.cache_unless_repeated()
             && cache.state().records.cached(need.ino).is_some()
         {
             if let Some(lock) = cache.is_serving().then(|| cache.try_io(&need)).flatten() {
@@ -61,6 +59,11 @@ impl Requester<'_> {
         self.lock(&need).await
     }
 
+    /// `None` if the last daemon may have answered this request, and so unlocked its pages.
+    pub fn cache_unless_repeated(&self) -> Option<&Arc<Cache>> {
+        self.client.cache().filter(|cache| !cache.predecessor.has_read(self.caller.operation.sequence))
+    }
+
     pub fn note_paged_reader(&self, ino: u64, handle: u64) {
         self.client
             .cache()
@@ -68,7 +71,12 @@ impl Requester<'_> {
     }
 
     fn thread_directory(&self) -> Option<std::path::PathBuf> {
-        self.thread().map(|thread| self.processes.procfs().join(format!("{thread}/task/{thread}")))
+        self.thread().map(|thread| self.directory_of(thread))
+    }
+
+    /// A thread's directory in /proc.
+    pub fn directory_of(&self, thread: u32) -> std::path::PathBuf {
+        self.processes.procfs().join(format!("{thread}/task/{thread}"))
     }
 
     /// Does nothing unless the request's file is being read through the page cache.

@@ -77,9 +77,8 @@ pub(super) struct SizeCorrection {
 impl SizeCorrection {
     /// For a fill whose data reaches to `end`. The caller holds the file's lock.
     pub(super) async fn obstacle(&mut self, from: Requester<'_>, end: u64) -> Option<Obstacle> {
-        let directory = |thread| from.processes.procfs().join(format!("{thread}/task/{thread}"));
         let (kernel, ino) = (&from.client.cache()?.kernel, from.header.nodeid);
-        let appends = kernel.outwait_appends(ino, end, directory).await;
+        let appends = kernel.outwait_appends(ino, end, |thread| from.directory_of(thread)).await;
         if let Appends::Stored(thread) | Appends::Unanswered(thread) = appends {
             self.appender = thread;
             self.pause.get_or_insert_with(|| kernel.want_pause(ino));
@@ -127,10 +126,9 @@ impl SizeCorrection {
         if let Obstacle::Size(file) = obstacle {
             self.start_children(from, &file);
         }
-        // An append drops these pages before its reply. The last daemon may have answered a repeated request.
-        let cache =
-            from.client.cache().filter(|cache| !cache.predecessor.has_read(from.caller.operation.sequence));
-        let _passed = cache
+        // An append drops these pages before its reply.
+        let _passed = from
+            .cache_unless_repeated()
             .filter(|_| self.pause.is_some())
             .map(|cache| cache.kernel.note_invalid_pages(from.header.nodeid, pages.clone()));
         let _parked = from.pending.park();
