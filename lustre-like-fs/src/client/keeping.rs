@@ -8,6 +8,7 @@
 
 mod copying;
 mod knowledge;
+mod quota;
 
 pub(super) use copying::is_zero;
 
@@ -215,6 +216,9 @@ impl Client {
     ) -> Result<(), Error> {
         if !self.may_have_snapshots() {
             return Ok(());
+        }
+        if replacement != Replacement::Data && file.tree != 0 && !self.is_unlimited() {
+            Box::pin(self.require_quota_for_removal(file, &range)).await?;
         }
         for record in &file.map.objects {
             let object = record.reference(file.attr.ino);

@@ -11,7 +11,7 @@
 
 use super::index::Index;
 use super::snapshots::Interval;
-use crate::model::{Inode, Subject, SubjectKind, Usage};
+use crate::model::{Inode, SnapshotId, Subject, SubjectKind, Usage};
 use crate::rpc::QuotaOwner;
 
 /// Extended attributes up to this size count as a part of their inode.
@@ -79,7 +79,16 @@ impl Index {
 
     /// How much more old data the quotas allow the snapshots to keep of a file in this tree.
     pub(crate) fn room_for_old_data(&self, tree: u64) -> u64 {
-        let paying = self.trees_from(tree).skip_while(|tree| !self.snapshots.has_any(tree.id));
+        self.least_room(self.trees_from(tree).skip_while(|tree| !self.snapshots.has_any(tree.id)))
+    }
+
+    /// As [`Self::room_for_old_data`], in only the trees that pay for what this snapshot needs.
+    pub(crate) fn room_for_snapshot(&self, tree: u64, snapshot: SnapshotId) -> u64 {
+        let is_its_own = |tree: &Subject| self.snapshots.latest_of([tree.id], snapshot) == Some(snapshot);
+        self.least_room(self.trees_from(tree).skip_while(|tree| !is_its_own(tree)))
+    }
+
+    fn least_room(&self, paying: impl Iterator<Item = Subject>) -> u64 {
         let left =
             |tree| Some(self.quotas[&tree].limits.bytes?.saturating_sub(self.recorded_usage(tree).bytes));
         paying.filter_map(left).min().unwrap_or(u64::MAX)

@@ -227,6 +227,9 @@ pub struct SnapshotResponse {
     /// After `Unkept`: how much more old data the quotas allow in the file's tree, if the leader knows the file.
     #[prost(uint64, optional, tag = "12")]
     pub room: Option<u64>,
+    /// After `Unkept`: the same for only those quotas that are sure to be charged for the object's old data.
+    #[prost(uint64, optional, tag = "13")]
+    pub charged_room: Option<u64>,
 }
 
 /// Has a mount hold back its programs' changes, once those that have begun are with the servers.

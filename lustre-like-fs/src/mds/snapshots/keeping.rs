@@ -81,6 +81,8 @@ impl<S: Store> Namespace<S> {
             response.unkept.numbers =
                 self.unkept_among(&shared, &chunks.numbers)?.into_iter().map(|(number, _)| number).collect();
             (response.unkept.snapshot, response.length) = (shared.snapshot.0, shared.length);
+            let tree = Some(shared.file.tree).filter(|tree| *tree == shared.scope.tree());
+            response.charged_room = tree.map(|tree| self.index.room_for_snapshot(tree, shared.snapshot));
         }
         Ok(response)
     }

@@ -361,3 +361,37 @@ fn a_new_directory_quota_stops_the_writers_of_a_shared_file_at_once() {
     cluster.ok(1, "ssi fs quota set --dir /ssi/p --bytes 64K");
     writers.iter_mut().for_each(|writer| assert_eq!(writer.eval("os.write(f, bytes(500000))"), "EDQUOT"));
 }
+
+#[test]
+fn a_removal_of_data_that_is_refused_under_a_snapshot_takes_no_quota() {
+    let cluster = cluster!(2);
+    let fill = "set -e; mkdir /ssi/d; cd /ssi/d; ssi fs quota set --dir . --bytes 26M; \
+        yes a | stdbuf -o1M head -c 5M > small; yes b | stdbuf -o1M head -c 9M > large; \
+        stdbuf -o1M head -c 8M /dev/zero > zeros; echo end >> zeros; sync small large zeros; \
+        ssi fs snapshot create . s";
+    cluster.ok(1, fill);
+    super::stores::await_confirmations(&cluster);
+    let before = usage(&cluster, 1, "du /ssi/d");
+    for name in ["small", "large"] {
+        for removal in ["fallocate -p -l 9M", "truncate -s 0", "truncate -s 100"] {
+            assert_refused(&cluster, 2, &format!("{removal} /ssi/d/{name}"));
+            assert_eq!(usage(&cluster, 1, "du /ssi/d"), before, "{removal} {name}");
+        }
+    }
+    // Neither zeros nor what has been kept already need room.
+    cluster.ok(2, "fallocate -p -l 3M /ssi/d/small && ssi fs sync");
+    super::stores::await_confirmations(&cluster);
+    cluster.ok(2, "cd /ssi/d; truncate -s 0 zeros && truncate -s 0 small");
+    cluster.ok(1, "yes a | head -c 5M | cmp - /ssi/d/.snapshots/s/small");
+    cluster.ok(1, "yes b | head -c 9M | cmp - /ssi/d/large");
+}
+
+#[test]
+fn a_truncation_needs_no_quota_for_what_only_an_outer_snapshot_keeps() {
+    let cluster = cluster!(1);
+    let fill = "set -e; mkdir /ssi/d; cd /ssi/d; ssi fs quota set --dir . --bytes 8M; \
+        ssi fs snapshot create . early; yes a | stdbuf -o1M head -c 6M > f; sync f; ssi fs snapshot create /ssi late";
+    cluster.ok(1, fill);
+    super::stores::await_confirmations(&cluster);
+    cluster.ok(1, "truncate -s 0 /ssi/d/f && yes a | head -c 6M | cmp - /ssi/.snapshots/late/d/f");
+}
