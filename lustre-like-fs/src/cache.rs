@@ -38,6 +38,7 @@ pub use io::IoGuard;
 pub use kernel::growth::PagedFile;
 pub use kernel::imposed_sizes::HeldSize;
 pub use kernel::last_page::{Extension, SuspectBytes};
+pub use kernel::link_counts::NameRemoval;
 pub use kernel::overshoots::{AppendPause, Appends};
 pub use kernel::queued_pages::{BACKGROUND_MAX, BackgroundRequest};
 pub use kernel::unmappings;

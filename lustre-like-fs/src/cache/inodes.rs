@@ -3,7 +3,7 @@
 //! The servers keep only regular files that are open. What else a program still holds after its removal, such as a FIFO, a
 //! working directory or an `O_PATH` descriptor, is answered from here.
 
-use crate::model::Attr;
+use crate::model::{Attr, DIRECTORY, KIND_MASK};
 use std::collections::HashMap;
 
 /// How often this node has truncated a file.
@@ -44,6 +44,8 @@ struct KernelInode {
     overshoot: Option<Overshoot>,
     /// This daemon has seen pages of the file being filled or written.
     has_had_pages: bool,
+    /// It is no directory, and has been shown with more than one name.
+    has_had_links: bool,
     /// A job has removed the directory, and no lookup has found it since.
     is_removed: bool,
 }
@@ -58,8 +60,9 @@ impl KernelInodes {
         self.update(attr);
     }
 
-    pub fn update(&mut self, &Attr { ino, mode, uid, gid, rdev, size, atime, mtime, .. }: &Attr) {
+    pub fn update(&mut self, &Attr { ino, mode, nlink, uid, gid, rdev, size, atime, mtime, .. }: &Attr) {
         if let Some(known) = self.0.get_mut(&ino) {
+            known.has_had_links |= nlink > 1 && mode & KIND_MASK != DIRECTORY;
             let size_bound = known.size_bound.max(size);
             *known = KernelInode { mode, uid, gid, rdev, size, size_bound, atime, mtime, ..*known };
         }
@@ -124,6 +127,10 @@ impl KernelInodes {
 
     pub fn has_had_pages(&self, ino: u64) -> bool {
         self.0.get(&ino).is_none_or(|known| known.has_had_pages)
+    }
+
+    pub fn has_had_links(&self, ino: u64) -> bool {
+        self.0.get(&ino).is_some_and(|known| known.has_had_links)
     }
 
     pub fn note_removed(&mut self, ino: u64) {

@@ -3,6 +3,7 @@
 pub mod growth;
 pub mod imposed_sizes;
 pub mod last_page;
+pub mod link_counts;
 mod locked_pages;
 pub mod overshoots;
 pub mod queued_pages;
@@ -31,13 +32,15 @@ pub struct KernelCache {
     locked_pages: locked_pages::LockedPages,
     paged_files: Mutex<HashMap<u64, growth::PagedFile>>,
     pauses: overshoots::WantedPauses,
+    removals: link_counts::UncountedRemovals,
     size_turns: crate::host::FileMutex,
     pub unmappings: unmappings::Unmappings,
 }
 
 impl KernelCache {
     pub(super) fn new(state: Arc<Mutex<CacheState>>, notifier: fuse::Notifier) -> Arc<KernelCache> {
-        let (background, locked_pages, paged_files, pauses, size_turns, unmappings) = Default::default();
+        let (background, locked_pages, paged_files, pauses, removals, size_turns, unmappings) =
+            Default::default();
         Arc::new(KernelCache {
             state,
             notifier,
@@ -45,6 +48,7 @@ impl KernelCache {
             locked_pages,
             paged_files,
             pauses,
+            removals,
             size_turns,
             unmappings,
         })

@@ -63,6 +63,11 @@ impl KernelDentries {
         }
     }
 
+    /// The inode for which the kernel has been allowed to cache the name.
+    pub fn inode_at(&self, directory: u64, name: &[u8]) -> Option<u64> {
+        Some(self.0.get(&directory)?.names.get(name)?.ino)
+    }
+
     /// The kernel has dropped or replaced the name.
     pub fn take(&mut self, directory: u64, name: &[u8]) -> Option<KernelDentry> {
         self.0.get_mut(&directory)?.names.remove(name)

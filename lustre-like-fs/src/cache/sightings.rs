@@ -51,6 +51,11 @@ impl RecentLookups {
         Some(sighting)
     }
 
+    /// What the thread's latest lookup has found, if the kernel could not cache that.
+    pub fn latest_of(&self, thread: u32) -> Option<u64> {
+        self.by_thread.get(&thread).copied()
+    }
+
     /// Forgets the thread's latest lookup, which it no longer relies on. Returns the inode that the lookup found.
     pub fn thread_went_on(&mut self, thread: u32) -> Option<u64> {
         self.by_thread.remove(&thread)

@@ -52,6 +52,7 @@ impl RequestTask {
         let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
         let is_cached =
             !valid.is_zero() && !awaits_move && self.mount.size_changes.may_cache(ino, self.header.pid);
+        client.cache().inspect(|cache| cache.kernel.withhold_link_count(&fuse_attr(&attr)));
         let answer = self.attributes(attr, if is_cached { valid } else { Duration::ZERO })?;
         Ok(self.requester().releasing(ino, held, None, answer))
     }

@@ -45,8 +45,10 @@ impl RequestTask {
         self.limit_caching(entry)
     }
 
-    /// Makes the kernel ignore attributes that would change its size of a file with pages. It then asks for them.
-    pub(super) fn withhold_size(&self, &EntryOut { nodeid, ref attr, .. }: &EntryOut) {
+    /// Makes the kernel ignore attributes that would change its size of a file with pages, or its link count during a
+    /// removal. It then asks for them.
+    pub(super) fn withhold_attributes(&self, &EntryOut { nodeid, ref attr, .. }: &EntryOut) {
+        self.client().cache().inspect(|cache| cache.kernel.withhold_link_count(attr));
         if let Some(cache) = self.client().cache()
             && cache
                 .kernel
@@ -79,7 +81,7 @@ impl RequestTask {
                 found => self.entry(&place, &found?),
             },
         };
-        self.withhold_size(&entry);
+        self.withhold_attributes(&entry);
         Ok(Box::new(move |reply| reply.entry(&entry)))
     }
 }

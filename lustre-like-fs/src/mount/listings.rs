@@ -124,7 +124,7 @@ impl RequestTask {
         };
         let attr = fuse::Attr { ino: entry.ino, mode: entry.kind, ..fuse::Attr::default() };
         cached()
-            .inspect(|entry| self.withhold_size(entry))
+            .inspect(|entry| self.withhold_attributes(entry))
             .map_or(EntryOut { attr, ..EntryOut::default() }, |entry| self.limit_caching(entry))
     }
 }

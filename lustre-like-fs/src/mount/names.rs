@@ -1,7 +1,7 @@
 //! Names: making, removing, renaming; extended attributes.
 
-use super::{ReplyResult, RequestTask, empty_answer, unknown};
-use crate::cache::now;
+use super::{Answer, ReplyResult, RequestTask, empty_answer, unknown};
+use crate::cache::{NameRemoval, now};
 use crate::client::{CallerContext, QuotaCharge, once};
 use crate::model::{Attr, DIRECTORY, EntryName, Error, KIND_MASK, REGULAR, SYMLINK};
 use crate::rpc::{
@@ -84,12 +84,30 @@ impl RequestTask {
         let place = self.place(name);
         self.requester().check_sticky(&place).await?;
         self.client().cache().inspect(|cache| cache.state().before_removal(&place));
+        let removal = self.begin_removal(&place);
         let answer = self.done(verb(place.clone())).await?;
         self.client().cache().inspect(|cache| cache.state().remove_name(now().steady, &place));
-        Ok(answer)
+        Ok(self.finishing(removal, answer))
+    }
+
+    fn begin_removal(&self, place: &EntryName) -> Option<NameRemoval> {
+        self.client().cache()?.kernel.begin_removal(place, self.header.pid)
+    }
+
+    /// Makes `answer` keep the removal until its caller has gone on, if that can be seen.
+    fn finishing(&self, removal: Option<NameRemoval>, answer: Answer) -> Answer {
+        let Some(removal) = removal else { return answer };
+        let thread = self.requester().thread().map(|thread| self.requester().directory_of(thread));
+        Box::new(move |reply| {
+            answer(reply);
+            if let Some(thread) = thread {
+                service::task::spawn(removal.finish(thread));
+            }
+        })
     }
 
     async fn rename(&self, from: EntryName, to: EntryName, flags: u32) -> ReplyResult {
+        let removal = self.begin_removal(&to);
         self.client().cache().inspect(|cache| _ = cache.state().sightings.thread_went_on(self.header.pid));
         self.mount.moves.cancel(self.header.pid);
         self.requester().check_sticky(&from).await?;
@@ -108,7 +126,7 @@ impl RequestTask {
             let doubtful = cache.state().move_names(&moves[..if flags == EXCHANGE { 2 } else { 1 }]);
             doubtful.into_iter().for_each(|directory| _ = cache.notifier().invalidate_attributes(directory));
         }
-        Ok(answer)
+        Ok(self.finishing(removal, answer))
     }
 
     fn make_call(&self, create: Create, umask: u32, unnamed: bool) -> MetadataCall {

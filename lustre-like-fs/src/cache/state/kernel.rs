@@ -116,6 +116,14 @@ impl CacheState {
         }
     }
 
+    /// The last attributes of the file that the thread has found under this name, if it has had several names.
+    pub fn linked_file_at(&self, place: &EntryName, thread: u32) -> Option<Attr> {
+        let cached = self.names.inode_at(place.parent, &place.name);
+        let mut candidates =
+            [self.sightings.at(place), cached, self.sightings.latest_of(thread)].into_iter().flatten();
+        self.inodes.last_given(candidates.find(|ino| self.inodes.has_had_links(*ino))?)
+    }
+
     /// Records that the kernel has removed the name.
     pub fn remove_name(&mut self, now: Duration, place: &EntryName) {
         self.names.take(place.parent, &place.name);

@@ -310,3 +310,28 @@ fn tail_follows_the_output_of_another_node() {
         for n in 2 3; do onnode 2 sh -c \"echo $n >> log\"; read -u ${COPROC[0]} line; echo $line; done; kill $COPROC_PID";
     assert_eq!(cluster.ok(1, script), "2\n3");
 }
+
+/// A file gets a second name and loses it again, while children ask for its attributes. Prints how many links failed.
+const LINKS_BESIDE_STATS: &str = r#"
+import ctypes, os, sys
+os.mkdir("/ssi/other"); os.chdir("/ssi"); file = os.open("a", os.O_RDONLY | os.O_CREAT)
+children, failed, FORCE_SYNC = [], 0, 0x2000
+for _ in range(2):
+    children.append(os.fork())
+    while children[-1] == 0: ctypes.pythonapi.statx(-100, b"a", FORCE_SYNC, 0x7ff, ctypes.create_string_buffer(256))
+try:
+    for number in range(int(sys.argv[1])):
+        try: os.link("a", "other/b")
+        except FileNotFoundError: failed += 1; os.stat("a"); continue
+        if number % 2: os.close(os.open("other/new", os.O_CREAT)); os.rename("other/new", "other/b")
+        os.unlink("other/b")
+finally:
+    for child in children: os.kill(child, 9); os.wait()
+print(failed, os.fstat(file).st_nlink)
+"#;
+
+#[test]
+fn a_file_can_be_linked_just_after_another_of_its_names_was_removed() {
+    let ran = cluster!(1).on(1, &["python3", "-c", LINKS_BESIDE_STATS, ssi_tests::scaled("600", "6000")]);
+    assert_eq!(ran.out, "0 1\n", "{ran:?}");
+}
