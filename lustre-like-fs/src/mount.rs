@@ -269,6 +269,13 @@ impl Filesystem for Mount {
         if let Some(cache) = mount.client.cache() {
             let invalidate = || _ = cache.notifier().invalidate_attributes(header.nodeid);
             mount.size_changes.note(&header, &operation, invalidate);
+            if matches!(
+                operation,
+                Operation::Fsync { .. } | Operation::Flush { .. } | Operation::Release { .. }
+            ) && cache.state().demand_block_count(header.nodeid)
+            {
+                invalidate();
+            }
         }
         match operation {
             Operation::Forget { forgotten } => {

@@ -41,6 +41,16 @@ impl SizeAndMtime {
 #[derive(Clone, Copy, PartialEq)]
 pub struct LockGeneration(u64);
 
+/// What the count of blocks in a cached extent is worth.
+#[derive(Clone, Copy, PartialEq)]
+pub enum BlockCount {
+    /// It is right, except for the rounding of the last block.
+    Counted,
+    Guessed,
+    /// It is guessed, and the file has been synced or closed since.
+    Due,
+}
+
 /// The cache lock on one inode, and the records cached under it.
 pub struct CachedInode {
     /// Only [`CachedInode::apply`] changes it.
@@ -71,6 +81,7 @@ pub struct CachedInode {
     /// Until when the kernel may use the attributes.
     pub valid_until: Duration,
     pub extent: Option<SizeAndMtime>,
+    pub block_count: BlockCount,
     /// Changes whenever `extent` does, and is never the same for two entries.
     pub extent_version: u64,
     /// The file has taken over a spare under this lock, and no store has been sent a change of it.
@@ -107,6 +118,7 @@ impl CachedInode {
             fills: None,
             valid_until: Duration::ZERO,
             extent: None,
+            block_count: BlockCount::Counted,
             extent_version,
             generation: LockGeneration(extent_version),
             since: 0,

@@ -3,6 +3,7 @@
 //! Invariants: a change is in the log before it is answered; a lock is given up only when its changes are flushed, nothing
 //! uses it and the kernel has nothing that depends on it; a grant that a revocation has overtaken is ignored.
 
+mod block_counts;
 mod confirmations;
 mod failures;
 mod file_locks;

@@ -73,6 +73,16 @@ impl Client {
         }
     }
 
+    /// For a mount: replaces a guess of the file's blocks, if that is due. A store that is away leaves the guess.
+    pub(crate) async fn count_blocks(&self, ino: u64) {
+        let Some(cache) = self.cache() else { return };
+        let Some(version) = cache.state().due_block_count(ino) else { return };
+        let hasty = Client { waits_for_stores: false, ..self.clone() };
+        self.drain(ino).await;
+        let file = Box::pin(hasty.current(ino)).await;
+        cache.state().note_block_count(ino, version, file.ok().map(|file| file.attr.blocks));
+    }
+
     /// For a mount: false if no other node has the file open.
     pub(crate) fn may_be_shared(&self, ino: u64) -> bool {
         self.cache().is_some_and(|cache| !cache.state().is_sole_user(ino))

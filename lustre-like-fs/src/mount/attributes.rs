@@ -67,6 +67,7 @@ impl RequestTask {
 
     async fn fetch_attributes(&self) -> Result<Attr, Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
+        client.count_blocks(ino).await;
         let response = client.call(idempotent(NamespaceOp::Getattr(ino))).await?;
         let attr = client.attributes(&response).await?;
         if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == DIRECTORY) {

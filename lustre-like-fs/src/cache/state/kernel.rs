@@ -1,8 +1,9 @@
 //! What the kernel is allowed to cache, and the sizes that go with it.
 
 use super::CacheState;
+use super::block_counts::is_countable;
 use crate::cache::log::{RANGE_LOCK, Record};
-use crate::cache::records::{CachedInode, SizeAndMtime};
+use crate::cache::records::{BlockCount, CachedInode, SizeAndMtime};
 use crate::host::RequestTime;
 use crate::model::{Attr, DIRECTORY, DentryRecord, EntryName, FileState, KIND_MASK, REGULAR, record};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
@@ -32,6 +33,9 @@ impl CacheState {
 
     /// The attributes, if the kernel may use them for [`KERNEL_VALID`].
     pub fn give_attributes(&mut self, now: Duration, ino: u64) -> Option<Attr> {
+        if self.due_block_count(ino).is_some() {
+            return None;
+        }
         let entry =
             self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)?;
         let attr = entry.attributes()?;
@@ -222,6 +226,9 @@ impl CacheState {
     /// Records that this node has written `range` at `time`.
     pub fn note_write(&mut self, ino: u64, range: &Range<u64>, time: i64) {
         let extent = self.attributes(ino).map(|attr| {
+            if !is_countable(&attr, range) {
+                self.records.entries.entry(ino).and_modify(|entry| entry.block_count = BlockCount::Guessed);
+            }
             let size = attr.size.max(range.end);
             let added =
                 range.end.div_ceil(512).saturating_sub(attr.size.div_ceil(512).max(range.start / 512));

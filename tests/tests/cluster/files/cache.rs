@@ -546,3 +546,25 @@ fn a_name_that_was_replaced_just_before_a_restart_leads_to_the_new_file() {
     restart_daemon(&cluster, 2, "ssid-data");
     assert_eq!(reader.eval("open('/ssi/f').read() == 'new\\n'"), "True");
 }
+
+/// Prints the MiB that each file takes, first after an fsync and then after a close.
+const BLOCKS_AFTER_WRITES: &str = r#"
+import ctypes, os
+MIB = 1 << 20
+def allocate(mode, at, length): assert ctypes.CDLL(None).fallocate(f, mode, *map(ctypes.c_long, [at, length])) == 0
+def write(*places): [os.pwrite(f, b"x" * MIB, at * MIB) for at in places]
+def backwards(): write(3, 2, 0)
+def into_a_punched_hole(): write(0, 1, 2); allocate(3, MIB, MIB); os.fstat(f); write(1)
+def into_allocated_space(): allocate(1, 0, 3 * MIB); os.fstat(f); write(0, 1)
+for end in [os.fsync, os.close]:
+    for fill in [backwards, into_a_punched_hole, into_allocated_space]:
+        f = os.open(path := f"/ssi/{end.__name__}-{fill.__name__}", os.O_RDWR | os.O_CREAT)
+        fill(); os.fstat(f); end(f)
+        print(os.stat(path).st_blocks * 512 // MIB, end="")
+"#;
+
+#[test]
+fn a_writer_sees_the_blocks_that_it_has_filled_after_fsync_or_close() {
+    let ran = cluster!(2).on(1, &["python3", "-c", BLOCKS_AFTER_WRITES]);
+    assert_eq!(ran.out, "333333", "{ran:?}");
+}
