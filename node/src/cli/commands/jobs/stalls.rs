@@ -1,5 +1,6 @@
 //! Lets a job or step wait for a STALLED node that it needs. Such a node is usually back within seconds.
 
+use super::submitted::despite_restarts;
 use crate::client::view;
 use crate::{Error, note};
 use admin::SocketPaths;
@@ -54,8 +55,9 @@ impl Patience {
             (self.command, Vec::from_iter(awaited.iter().map(|node| &node.name[..])).join(", "));
         note!("{command}: waiting for the STALLED {names}");
         while Instant::now() < self.until {
+            #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
             std::thread::sleep(POLL_INTERVAL);
-            let (now, _) = view(sockets)?;
+            let (now, _) = despite_restarts(sockets, || view(sockets))?;
             if awaited.iter().any(|node| stalled(&now).all(|still| still.id != node.id)) {
                 return Ok(true);
             }
