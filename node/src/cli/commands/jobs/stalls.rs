@@ -1,6 +1,6 @@
 //! Lets a job or step wait for a STALLED node that it needs. Such a node is usually back within seconds.
 
-use super::submitted::despite_restarts;
+use super::submitted::{despite_restarts, pause};
 use crate::client::view;
 use crate::{Error, note};
 use admin::SocketPaths;
@@ -54,9 +54,9 @@ impl Patience {
         let (command, names) =
             (self.command, Vec::from_iter(awaited.iter().map(|node| &node.name[..])).join(", "));
         note!("{command}: waiting for the STALLED {names}");
+        let began = Instant::now();
         while Instant::now() < self.until {
-            #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
-            std::thread::sleep(POLL_INTERVAL);
+            pause(began, POLL_INTERVAL);
             let (now, _) = despite_restarts(sockets, || view(sockets))?;
             if awaited.iter().any(|node| stalled(&now).all(|still| still.id != node.id)) {
                 return Ok(true);
