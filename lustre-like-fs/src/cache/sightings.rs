@@ -103,6 +103,10 @@ impl RecentLookups {
             .map(|(from, _)| self.at(from).and_then(|ino| Some((ino, self.take(ino)?))))
             .collect();
         for (taken, (_, to)) in taken.into_iter().zip(moves) {
+            // An inode that is still here has been replaced, though it may have other names.
+            if let Some(replaced) = self.by_place.get(*to).and_then(|ino| self.by_ino.get_mut(ino)) {
+                replaced.is_invalidated = true;
+            }
             let Some((ino, old)) = taken else { continue };
             self.add(ino, to, old.until, old.thread);
             self.by_ino.entry(ino).and_modify(|sighting| sighting.is_renamed = true);

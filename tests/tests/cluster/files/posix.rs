@@ -335,3 +335,24 @@ fn a_file_can_be_linked_just_after_another_of_its_names_was_removed() {
     let ran = cluster!(1).on(1, &["python3", "-c", LINKS_BESIDE_STATS, ssi_tests::scaled("600", "6000")]);
     assert_eq!(ran.out, "0 1\n", "{ran:?}");
 }
+
+#[test]
+fn renames_over_hard_links_are_not_taken_for_another_nodes_renames() {
+    let cluster = cluster!(1);
+    let program = r#"
+import os, random, tempfile
+def outcome(call, *names):
+    try: call(*names)
+    except OSError as error: return error.errno
+def play(directory, steps):
+    os.chdir(directory)
+    results = [outcome(getattr(os, call), *names) for call, *names in steps]
+    return results, {name: os.stat(name).st_nlink for name in os.listdir()}
+known = "mknod d,link d a,mknod b,rename a c,link c a,rename b a,link a b,rename c b,rename a d"
+steps, choose = [step.split() for step in known.split(",")], random.Random(1).choice
+for call, count in (choose([("mknod", 1), ("unlink", 1)] + 2 * [("link", 2), ("rename", 2)]) for _ in range(600)):
+    steps.append([call] + [choose("abcd") for _ in range(count)])
+with tempfile.TemporaryDirectory() as local:
+    print(play("/ssi", steps) == play(local, steps))"#;
+    assert_eq!(cluster.ok(1, &format!("/usr/bin/python3 -c '{program}'")), "True");
+}
