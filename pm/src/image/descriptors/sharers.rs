@@ -26,6 +26,12 @@ fn may_be_open(error: std::io::Error) -> bool {
     !matches!(error.raw_os_error(), Some(libc::EBADF | libc::ESRCH))
 }
 
+/// Such a child has the streams of all tasks, until it closes them and becomes a task or a mover.
+fn is_new_child_of_init(process: Process) -> bool {
+    process.text("comm").is_ok_and(|name| name.trim_end() == "ssi-init")
+        && process.link("exe").ok() == Process(1).link("exe").ok()
+}
+
 impl Sharers {
     pub fn of(&self, open: &OpenDescriptor) -> Sharing {
         self.known.get(&(open.number, open.path.clone())).copied().unwrap_or_default()
@@ -55,7 +61,11 @@ impl Sharers {
                 let Ok(path) = other.link(&name) else { continue };
                 for open in wanted.iter().filter(|open| open.path == path) {
                     let same = || inject::same_description((process.0, open.number), (other.0, number));
-                    if open.metadata.file_type().is_fifo() || same().unwrap_or_else(may_be_open) {
+                    // Read the link again: a child of `ssi-init` may just have closed it and changed its name.
+                    let holds =
+                        || !is_new_child_of_init(other) && other.link(&name).is_ok_and(|now| now == path);
+                    if (open.metadata.file_type().is_fifo() || same().unwrap_or_else(may_be_open)) && holds()
+                    {
                         let mode = other.path(&name).symlink_metadata().map_or(0, |link| link.mode());
                         let reads = mode & libc::S_IRUSR != 0 && !is_migrate_command(other) && other.exists();
                         let sharing = self.known.entry(key(open)).or_default();

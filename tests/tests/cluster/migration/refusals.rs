@@ -279,3 +279,15 @@ codes = {subprocess.run(["migrate", "--check", str(own.pid)], stdout=sys.stderr)
 own.kill(), neighbour.kill(), print(codes)"#;
     assert_eq!(cluster.ok(1, &format!("cd /; /usr/bin/python3 -c '{program}'")), "{0}");
 }
+
+#[test]
+fn commands_that_start_beside_a_task_are_not_taken_for_sharers_of_its_streams() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let script = Script::start(&cluster, 1, "cd /; onnode 2 sh -c 'echo $$; exec cat'");
+    let checks = format!("for _ in $(seq 30); do migrate --check {} || exit; done", script.line());
+    let starts = "while [ ! -e /ssi/done ]; do onall true; done";
+    cluster.ok(1, &format!("cd /; ({starts}) & ({checks}); code=$?; touch /ssi/done; wait; exit $code"));
+}
