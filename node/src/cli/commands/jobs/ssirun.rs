@@ -8,7 +8,7 @@ pub use mpiexec_syntax::normalize;
 pub use options::Ssirun;
 
 use super::save;
-use super::stalls::{self, Patience};
+use super::stalls::{self, NodeWait};
 use crate::cli::commands::CommandResult;
 use crate::client::view;
 use crate::error::UsageError;
@@ -38,13 +38,13 @@ impl Ssirun {
         let sockets = SocketPaths::find(dir)?;
         let (mut recovered, began) = (None, Instant::now());
         loop {
-            let patience = Patience::new("ssirun", self.launch().timeout);
+            let wait = NodeWait::new("ssirun", self.launch().timeout);
             let (mut launch, registry) = loop {
                 // A job that goes back to its last save makes do with the nodes that are UP.
                 let ((table, local), may_wait) = (view(&sockets)?, recovered.is_none() && !self.dry_run);
                 match self.place(&sockets, (&table, NodeId(local)), &programs, recovered.take()) {
                     Err(error) if may_wait && stalls::may_explain(&table, &error) => {
-                        if !patience.outwait(&sockets, &table, |_| true)? {
+                        if !wait.until_change(&sockets, &table, |_| true)? {
                             return Err(error);
                         }
                     }

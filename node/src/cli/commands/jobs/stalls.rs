@@ -29,19 +29,19 @@ pub fn may_explain(table: &View, error: &Error) -> bool {
 }
 
 /// The time that one command may spend on waiting.
-pub struct Patience {
+pub struct NodeWait {
     command: &'static str,
     until: Instant,
 }
 
-impl Patience {
-    pub fn new(command: &'static str, limit: Option<Duration>) -> Patience {
-        Patience { command, until: Instant::now() + limit.unwrap_or(WAIT_MAX).min(WAIT_MAX) }
+impl NodeWait {
+    pub fn new(command: &'static str, limit: Option<Duration>) -> NodeWait {
+        NodeWait { command, until: Instant::now() + limit.unwrap_or(WAIT_MAX).min(WAIT_MAX) }
     }
 
     /// Waits until one of the needed nodes that are STALLED in `table` is UP or DOWN. False if there is none, or if the
     /// time is over.
-    pub fn outwait(
+    pub fn until_change(
         &self,
         sockets: &SocketPaths,
         table: &View,

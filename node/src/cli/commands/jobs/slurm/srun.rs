@@ -7,7 +7,7 @@ use super::arguments::{self, Arguments, IN_NEW_JOB};
 use super::sbatch;
 use crate::cli::commands::CommandResult;
 use crate::cli::commands::jobs::interactive::Caller;
-use crate::cli::commands::jobs::stalls::Patience;
+use crate::cli::commands::jobs::stalls::NodeWait;
 use crate::cli::commands::jobs::submitted::despite_restarts;
 use crate::{Error, note};
 use admin::SocketPaths;
@@ -116,10 +116,10 @@ fn in_job(
         first => waiting::through_proxy(&table.name_of(first), &demand, options.quiet)?,
     };
     let layout = demand.lay_out(&free).expect("a claim is taken only for a step that fits");
-    let patience = Patience::new("srun", None);
+    let wait = NodeWait::new("srun", None);
     let is_needed = |node: base::NodeId| layout.nodes.iter().any(|own| own.node == node.0);
     let current = || despite_restarts(sockets, || crate::client::view(sockets));
-    while patience.outwait(sockets, &current()?.0, is_needed)? {}
+    while wait.until_change(sockets, &current()?.0, is_needed)? {}
     let tasks =
         Tasks { sockets, table: &table, job, number, options, demand, layout, command: arguments.words };
     if tasks.options.pty {
