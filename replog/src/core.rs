@@ -224,7 +224,9 @@ impl Core {
             _ if now < self.election_at || !self.may_campaign() => {}
             // Do not campaign while the disk hangs: this member could not store its own vote, and its higher term would depose the next
             // leader.
-            _ if self.disk_hangs(now) => self.election_at = now + self.config.heartbeat,
+            _ if self.disk_hangs(now) || self.is_storing_vote() => {
+                self.election_at = now + self.config.heartbeat;
+            }
             _ => self.campaign(now, true, false),
         }
     }

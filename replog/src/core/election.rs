@@ -3,11 +3,14 @@
 //! Invariant: a member votes once per term, for a candidate whose log is at least as up to date as its own. It grants no vote
 //! within `election_min` of a leader's message, unless that leader transfers leadership, or both voter and candidate lost their
 //! connections to it. A leader elected under either exception is *elected early*: it has no lease until that time has passed.
+//!
+//! An election takes as long as the disks need to store its votes. A member that is storing a vote neither campaigns
+//! nor grants a PreVote, and a candidate accepts the votes of its term until it starts the next one.
 
 use super::{Core, RoleState, VoteRequest};
 use crate::config::Config;
 use crate::ids::{Member, Term};
-use crate::message::Message;
+use crate::message::{Envelope, Message};
 use base::Time;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +18,14 @@ use std::time::Duration;
 /// A candidate's state.
 #[derive(Clone, Debug)]
 pub(super) struct CandidateState {
-    pre_vote: bool,
+    /// The PreVote round for the next term.
+    pre_vote: Option<Round>,
+    /// The real round of the current term.
+    vote: Option<Round>,
+}
+
+#[derive(Clone, Debug)]
+struct Round {
     early: bool,
     granted: BTreeSet<Member>,
 }
@@ -26,10 +36,12 @@ impl Core {
         let me = self.config.me;
         let term = self.hard.term.next();
         self.leader = None;
-        self.role = RoleState::Candidate(CandidateState {
-            pre_vote,
-            early: self.leader_disconnected.is_some() || transfer,
-            granted: BTreeSet::new(),
+        let early = self.leader_disconnected.is_some() || transfer;
+        let round = Some(Round { early, granted: BTreeSet::new() });
+        self.role = RoleState::Candidate(match &mut self.role {
+            _ if !pre_vote => CandidateState { pre_vote: None, vote: round },
+            RoleState::Candidate(earlier) => CandidateState { pre_vote: round, vote: earlier.vote.take() },
+            _ => CandidateState { pre_vote: round, vote: None },
         });
         self.wait_for_votes(now, pre_vote);
         if !pre_vote {
@@ -70,7 +82,7 @@ impl Core {
             self.is_bound_to_leader(now) && !request.transfer && !early && !self.canary.votes_during_lease();
         let current = request.last >= self.log.last();
         if request.pre_vote {
-            let granted = current && !bound && term > self.hard.term;
+            let granted = current && !bound && term > self.hard.term && !self.is_storing_vote();
             let mut envelope = self.envelope(from, Message::Vote { trial: true, granted });
             if granted {
                 envelope.term = term;
@@ -100,19 +112,38 @@ impl Core {
     pub(super) fn on_vote(&mut self, now: Time, from: Member, term: Term, pre_vote: bool, granted: bool) {
         let expected = if pre_vote { self.hard.term.next() } else { self.hard.term };
         let RoleState::Candidate(campaign) = &mut self.role else { return };
-        if !granted || term != expected || campaign.pre_vote != pre_vote {
+        let round = if pre_vote { &mut campaign.pre_vote } else { &mut campaign.vote };
+        let Some(round) = round.as_mut().filter(|_| granted && term == expected) else { return };
+        round.granted.insert(from);
+        if !self.log.voters().is_quorum(|member| round.granted.contains(&member)) {
             return;
         }
-        campaign.granted.insert(from);
-        if !self.log.voters().is_quorum(|member| campaign.granted.contains(&member)) {
-            return;
-        }
-        let early = campaign.early;
+        let early = round.early;
         if pre_vote {
             self.campaign(now, false, false);
         } else {
             self.become_leader(now, early);
         }
+    }
+
+    /// True while messages of an election wait for this member's disk.
+    pub(super) fn is_storing_vote(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Casts a vote that has become durable. Only now does the wait for the election's outcome begin.
+    pub(super) fn cast_vote(&mut self, now: Time, vote: Envelope) {
+        let is_current = vote.term == self.hard.term;
+        if vote.to != self.config.me {
+            if is_current && self.leader.is_none() {
+                self.reset_election_timer(now);
+            }
+            return self.out.push(crate::Effect::Send(vote));
+        }
+        if is_current && matches!(self.role, RoleState::Candidate(_)) {
+            self.wait_for_votes(now, false);
+        }
+        self.on_vote(now, vote.to, vote.term, false, true);
     }
 
     /// Handles TimeoutNow from the leader of this term.

@@ -74,13 +74,9 @@ impl Core {
         let ready: Vec<Envelope> =
             self.held.extract_if(.., |(ticket, _)| *ticket <= done).map(|(_, envelope)| envelope).collect();
         for envelope in ready {
-            match envelope {
-                Envelope { to, term, body: Message::Vote { trial: pre_vote, granted }, .. }
-                    if to == self.config.me =>
-                {
-                    self.on_vote(now, to, term, pre_vote, granted);
-                }
-                envelope => self.out.push(Effect::Send(envelope)),
+            match envelope.body {
+                Message::Vote { granted: true, .. } => self.cast_vote(now, envelope),
+                _ => self.out.push(Effect::Send(envelope)),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Disks that fail a sync or hang.
+//! Disks that fail a sync, hang or are slow.
 
 use super::fault_test::heal_and_converge;
 use super::world::{World, millis};
@@ -50,5 +50,40 @@ fn a_leader_whose_disk_hangs_is_replaced_unless_all_disks_do() {
             (Ok(()), &Vec::new()),
             "seed {seed}"
         );
+    }
+}
+
+/// Gives each disk a sync time of its own, from just over a heartbeat to several election timeouts.
+fn slow_down_disks(world: &mut World) {
+    let slowest = 30_000 << world.prng.below(6);
+    for machine in world.machines.values_mut() {
+        machine.disk_us_min = if world.prng.one_in(4) { 30_000 } else { slowest };
+        machine.disk_us_max = machine.disk_us_min / 2;
+    }
+}
+
+fn commits_within(world: &mut World, limit: std::time::Duration) -> bool {
+    let highest = |world: &World| world.machines.values().map(|machine| machine.commit).max();
+    let before = highest(world);
+    world.run_until(limit, |world| world.leader().is_some() && highest(world) > before)
+}
+
+#[test]
+fn members_with_slow_disks_elect_a_leader_and_its_successor() {
+    for seed in super::seeds(120) {
+        let voters = [1, 3, 5][seed as usize % 3];
+        let mut world = World::new(seed, voters);
+        slow_down_disks(&mut world);
+        world.start_all();
+        assert!(commits_within(&mut world, millis(20_000)), "seed {seed}: {}", world.describe());
+        let leader = world.leader().unwrap();
+        world.crash(leader);
+        if voters == 1 {
+            world.start(leader);
+        } else if world.prng.one_in(2) {
+            world.close_links(leader, 0);
+        }
+        assert!(commits_within(&mut world, millis(20_000)), "seed {seed}: {}", world.describe());
+        assert_eq!(world.oracle.faults, Vec::<String>::new(), "seed {seed}");
     }
 }

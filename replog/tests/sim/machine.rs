@@ -18,6 +18,7 @@ pub struct Machine {
     /// The time of the next scheduled tick.
     pub next_tick: Option<Time>,
     pub commit: Index,
+    pub disk_us_min: u64,
     pub disk_us_max: u64,
     pub disk_hangs_until: Time,
 }
@@ -34,6 +35,7 @@ impl Machine {
             paused: Time(0),
             next_tick: None,
             commit: Index(0),
+            disk_us_min: 20,
             disk_us_max: 500,
             disk_hangs_until: Time(0),
         }

@@ -64,7 +64,7 @@ impl World {
         let machine = &self.machines[&node];
         let (run, slowest) = (machine.run, machine.disk_us_max);
         let hang = machine.disk_hangs_until.since(self.now);
-        let after = hang + Duration::from_micros(20 + self.prng.below(slowest));
+        let after = hang + Duration::from_micros(machine.disk_us_min + self.prng.below(slowest));
         self.schedule(after, SimEvent::Synced { node, run, ticket });
     }
 
