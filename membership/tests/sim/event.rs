@@ -2,7 +2,7 @@
 
 use crate::rpc::{Request, RpcReply};
 use crate::{Heartbeat, LeaseReply};
-use replog::Envelope;
+use replog::{Envelope, WriteId};
 
 /// A scheduled simulation event.
 pub enum SimEvent {
@@ -32,6 +32,12 @@ pub enum SimEvent {
     Disk {
         node: u32,
         run: u64,
+    },
+    /// A slow sync returns.
+    Synced {
+        node: u32,
+        run: u64,
+        ticket: WriteId,
     },
     Datagram {
         to: u32,

@@ -16,6 +16,7 @@ mod observer_mode;
 mod recovery;
 mod restarts;
 mod scenarios;
+mod slow_disks;
 mod slow_observers;
 mod timeouts;
 mod tokens;

@@ -33,6 +33,8 @@ pub struct World {
     pub torn_one_in: u64,
     /// The maximum disk latency in microseconds.
     pub disk_us_max: u64,
+    /// The time that every sync takes in addition.
+    pub slow_sync: Option<Duration>,
     /// How long a daemon takes to pass new heartbeat targets to `ssi-init`.
     pub retarget_ms: u32,
     pub fencing: bool,
@@ -67,6 +69,7 @@ impl World {
             oracle: Oracle::default(),
             torn_one_in: 0,
             disk_us_max: 2_000,
+            slow_sync: None,
             retarget_ms: 1,
             fencing: false,
             canary: CanaryBug::None,

@@ -19,6 +19,7 @@ impl World {
             | SimEvent::HeartbeatDue { node, .. }
             | SimEvent::UpdateTargets { node, .. }
             | SimEvent::Disk { node, .. }
+            | SimEvent::Synced { node, .. }
             | SimEvent::Link { node, .. }
             | SimEvent::Closed { node, .. }
             | SimEvent::Fenced { node, .. } => node,
@@ -57,6 +58,9 @@ impl World {
                 self.schedule(self.tick_of(node), SimEvent::Listen { node, run });
             }
             SimEvent::Disk { node, run } if runs(self, node, run) => self.run_disk(node),
+            SimEvent::Synced { node, run, ticket } if runs(self, node, run) => {
+                self.send_event(node, Event::Stored(ticket));
+            }
             SimEvent::HeartbeatDue { node, life: incarnation } => self.send_heartbeat(node, incarnation),
             SimEvent::UpdateTargets { node, run } if runs(self, node, run) => {
                 self.machine(node).targets(node)

@@ -125,6 +125,11 @@ impl World {
         daemon.store.commit().unwrap();
         let run = machine.run;
         chunks.into_iter().for_each(|envelope| self.send_log(node, envelope));
+        if let Some(after) = self.slow_sync
+            && let Some(ticket) = ticket.take()
+        {
+            self.schedule(after, SimEvent::Synced { node, run, ticket });
+        }
         for event in events.into_iter().chain(ticket.map(Event::Stored)) {
             if self.machines[&node].run == run {
                 self.send_event(node, event);
