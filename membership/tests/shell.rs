@@ -138,7 +138,10 @@ async fn join(seed: SocketAddr, wanted: Node) -> Result<(NodeId, View), Error> {
 async fn wait_for(handle: &Handle, what: &str, wanted: impl FnMut(&Arc<View>) -> bool) -> Arc<View> {
     let mut views = handle.watch();
     let seen = tokio::time::timeout(PATIENCE, views.wait_for(wanted)).await.map(|view| view.unwrap().clone());
-    seen.unwrap_or_else(|_| panic!("never {what}: {:?}", handle.view()))
+    match seen {
+        Ok(view) => view,
+        Err(_) => panic!("never {what}: {:?}\n{:?}", handle.status().await, handle.view()),
+    }
 }
 
 fn states(view: &View) -> Vec<NodeState> {
@@ -200,19 +203,26 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
     assert_eq!(view.origin(threes), Some(NodeId(3)), "its later life has the block");
     assert_eq!(view.nodes[2].control_address, three.endpoint.address().to_string());
 
-    // When the master dies, another node takes over.
+    // When the master dies, another node takes over. A stall of the test machine may have changed the master before.
     assert!(tokio::time::timeout(PATIENCE, three.handle.lease().wait()).await.unwrap());
     let status = three.handle.status().await.unwrap();
-    assert!(status.quorum && status.master == Some(NodeId(1)), "{status:?}");
-    one.kill().await;
-    wait_for(&two.handle, "one down", |view| states(view) == [Down, Up, Up] && view.master != 1).await;
-    wait_for(&three.handle, "no master is away", |view| view.master != 1).await;
-    assert!(tokio::time::timeout(PATIENCE, three.handle.lease().wait()).await.unwrap());
-    three.handle.leave().await.unwrap();
-    assert!(!three.handle.lease().is_held(), "it stopped to serve before it left");
-    assert!(matches!(three.handle.ended().await, ExitReason::Left));
-    two.kill().await;
-    three.kill().await;
+    assert!(status.quorum, "{status:?}");
+    let master = three.handle.view().master;
+    let mut survivors = vec![one, two, three];
+    survivors.remove(master as usize - 1).kill().await;
+    let expected = [1, 2, 3].map(|id| if id == master { Down } else { Up });
+    for node in &survivors {
+        let is_replaced = |view: &Arc<View>| states(view) == expected && view.master != master;
+        wait_for(&node.handle, "the master replaced", is_replaced).await;
+    }
+    let leaving = &survivors[1].handle;
+    assert!(tokio::time::timeout(PATIENCE, leaving.lease().wait()).await.unwrap());
+    leaving.leave().await.unwrap();
+    assert!(!leaving.lease().is_held(), "it stopped to serve before it left");
+    assert!(matches!(leaving.ended().await, ExitReason::Left));
+    for node in survivors {
+        node.kill().await;
+    }
     assert_eq!(membership::saved_view(dirs[1].path()).unwrap().cluster, CLUSTER);
 }
 
