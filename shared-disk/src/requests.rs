@@ -60,9 +60,10 @@ async fn enable(daemon: &Arc<Daemon>, number: i32) -> Result<Reply, Error> {
         Feature::Lvm => lvm::check_alone()?,
         Feature::Gfs2 => gfs2::check_alone()?,
     }
-    File::create(daemon.marker(feature))
-        .and_then(|_| File::open(directory)?.sync_all())
-        .map_err(Error::file(directory))?;
+    let (marker, parent) = (daemon.marker(feature), directory.clone());
+    let create = move || File::create(marker).and_then(|_| File::open(parent)?.sync_all());
+    let created = service::task::spawn_blocking(create).await;
+    created.unwrap_or_else(|error| Err(error.into())).map_err(Error::file(directory))?;
     task.get_or_insert_with(|| daemon.spawn(feature));
     Ok(Reply::default())
 }

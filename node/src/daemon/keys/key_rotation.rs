@@ -251,7 +251,8 @@ impl KeyRotation {
         if let Some(step) = step {
             let key = self.unwrapped(&order.key);
             let key = key.ok_or(RekeyError::Undecryptable)?;
-            self.keyed_endpoint.ring().after(step, &key)?.store(&self.state)?;
+            let (ring, state) = (self.keyed_endpoint.ring().after(step, &key)?, self.state.clone());
+            ::service::task::spawn_blocking(move || ring.store(&state)).await??;
             tokio::try_join!(self.notify_data_daemon(), super::forwarder_keys::reload(&self.state))?;
             self.keyed_endpoint.reload().await?;
             self.update_heartbeat_keys();
@@ -297,7 +298,10 @@ impl Service for KeyRotation {
                 _ if from.node == NodeId(0) || from.role != Role::Control => {
                     Err(RekeyError::NotPermitted.into())
                 }
-                Ok(order) => self.execute(&order).await,
+                // The step outlives a request that times out. Otherwise the next one could overtake its write.
+                Ok(order) => ::service::task::spawn(async move { self.execute(&order).await })
+                    .await
+                    .unwrap_or_else(|error| Err(error.into())),
                 Err(error) => Err(error.into()),
             };
             let state =
