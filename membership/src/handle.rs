@@ -7,9 +7,12 @@ use crate::command::{
 use crate::core::Status;
 use crate::history::{History, TransitionStream};
 use crate::lease::Lease;
-use crate::rpc::{ChangeReply, ChangeRequest, DataDaemonState, ReplaceVoter, ReplyBody, RequestBody};
+use crate::rpc::{
+    ChangeReply, ChangeRequest, DataDaemonState, ReplaceVoter, ReplyBody, RequestBody, RpcReply,
+};
 use crate::runtime::random_number;
 use crate::runtime::{ExitReason, Input, RuntimeState};
+use crate::service::FORWARD_DEADLINE;
 use crate::wire::{Node, Property, View};
 use base::{Epoch, NodeId, PidBlock};
 use std::sync::atomic::Ordering;
@@ -20,6 +23,8 @@ use tokio::time::Instant;
 
 /// The timeout for committing a change of the cluster table.
 pub const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
+/// The longest wait for the reply of a master that still sends heartbeats.
+const SLOW_MASTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry interval while there is no master.
 pub(crate) const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -256,7 +261,7 @@ impl Handle {
             if let Some(ReplyBody::NotMaster(master)) = reply.as_ref().and_then(|reply| reply.say.as_ref()) {
                 reply = match master {
                     0 => None,
-                    master => self.shared.call_peer(NodeId(*master), body.clone()).await,
+                    master => self.call_master(NodeId(*master), body.clone()).await,
                 };
             }
             match reply.and_then(|reply| reply.say) {
@@ -269,7 +274,27 @@ impl Handle {
                 _ => {}
             }
         }
-        Err(Error::Undecided("no quorum: there is no master with a majority of the voters".into()))
+        Err(Error::Undecided(match self.status().await {
+            Some(Status { master: Some(_), .. }) => {
+                "the master has changed or is slow, and the change may still take effect".into()
+            }
+            _ => "no quorum: there is no master with a majority of the voters".into(),
+        }))
+    }
+
+    /// Waits for the reply as long as `master` is heard. A repeated request would wait for a commit of its own, so with
+    /// slow disks no attempt would ever be answered.
+    async fn call_master(&self, master: NodeId, body: RequestBody) -> Option<RpcReply> {
+        let is_lost = async {
+            tokio::time::sleep(FORWARD_DEADLINE).await;
+            while self.status().await.is_some_and(|status| status.master == Some(master)) {
+                tokio::time::sleep(ATTEMPT_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            reply = self.shared.call_peer(master, body, SLOW_MASTER_TIMEOUT) => reply,
+            () = is_lost => None,
+        }
     }
 }
 

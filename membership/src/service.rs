@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 /// How long a long poll for a newer view waits before it returns an empty update.
 pub const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of a change that is forwarded to the master.
-const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
 
 /// A one-way message that cannot be sent within this time is obsolete, and is dropped.
 const SEND_DEADLINE: Duration = Duration::from_millis(500);
@@ -49,7 +49,7 @@ impl RequestHandler {
             // Forward only for a machine that is not a node yet, and so cannot reach the master itself.
             (Some(change), Some(ReplyBody::NotMaster(master))) if *master != 0 && from.0 == 0 => {
                 let body = RequestBody::Change(ChangeRequest { forwarded: true, ..change });
-                self.shared.call_peer(NodeId(*master), body).await.unwrap_or(reply)
+                self.shared.call_peer(NodeId(*master), body, FORWARD_DEADLINE).await.unwrap_or(reply)
             }
             _ => reply,
         }
@@ -112,12 +112,16 @@ impl RuntimeState {
     }
 
     /// Sends a request to another node's core; `None` if it cannot be reached.
-    pub(crate) async fn call_peer(&self, node: NodeId, body: RequestBody) -> Option<RpcReply> {
+    pub(crate) async fn call_peer(
+        &self,
+        node: NodeId,
+        body: RequestBody,
+        timeout: Duration,
+    ) -> Option<RpcReply> {
         let request = self.request(body);
         let message = Message { head: Bytes::from(request.encode_to_vec()), bulk: Bytes::new() };
         let peer = Peer { node, role: Role::Control };
-        let call =
-            self.endpoint.call(peer, service::MEMBERSHIP, Priority::Control, message, FORWARD_DEADLINE);
+        let call = self.endpoint.call(peer, service::MEMBERSHIP, Priority::Control, message, timeout);
         RpcReply::decode(call.await.ok()?.head).ok()
     }
 
