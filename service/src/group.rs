@@ -84,7 +84,7 @@ impl RequestId {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There was no leader for ten seconds. A change may have been applied.
-    #[error("most of the cluster's voters must be UP")]
+    #[error("most of the cluster's voters must be UP, with disks that keep up")]
     NoLeader,
     /// As [`Error::NoLeader`], and this node's replica does not run, for the given reason.
     #[error("on node {0}, {1}; most of the cluster's voters must be UP")]

@@ -26,9 +26,12 @@ impl<M: Replicated> Group<M> {
             let voters = view.voters.iter().copied().map(NodeId).filter(|node| Some(*node) != known);
             let (mut exists, mut replies) = (known.is_some(), 0);
             for node in known.into_iter().chain(voters) {
+                // A repeated request waits for a commit of its own, so a leader with slow disks gets all the time.
+                let rest = RETRY_BUDGET.saturating_sub(start.elapsed());
+                let timeout = if Some(node) == known { rest.max(CALL_TIMEOUT) } else { CALL_TIMEOUT };
                 let sent = tokio::select! {
                     biased;
-                    sent = self.send(node, message.clone(), CALL_TIMEOUT) => sent,
+                    sent = self.send(node, message.clone(), timeout) => sent,
                     () = self.leader_moves(known, node) => { exists = true; break }
                 };
                 let Some((reply, whole)) = sent else { continue };
