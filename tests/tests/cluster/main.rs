@@ -45,6 +45,7 @@ mod shadows;
 mod shared_disks;
 mod shares;
 mod shells;
+mod slow_disks;
 mod soak;
 mod ssh;
 mod storms;
