@@ -51,7 +51,7 @@ impl Disk {
         Disk { path, _open: open }
     }
 
-    /// Exports a new ext4 as /exported.
+    /// Exports a new ext4 as /exported, which the first of `nodes` serves.
     fn export(cluster: &Cluster, nodes: &str) -> Disk {
         let disk = Disk::new(cluster);
         cluster.ok(
@@ -61,6 +61,10 @@ impl Disk {
                 disk.path
             ),
         );
+        // If the first node is slow to accept the export, another takes it. Otherwise this changes nothing.
+        let first = nodes.split_once(',').map_or(nodes, |(first, _)| first);
+        let moved = cluster.ok(1, &format!("ssi export move /exported {first}"));
+        assert!(moved.ends_with(&format!("served by node{first}")), "{moved}");
         disk
     }
 }
