@@ -24,6 +24,7 @@ use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use parking_lot::{Condvar, Mutex};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
+use rustix::io::Errno;
 use std::any::Any;
 use std::io;
 use std::mem::offset_of;
@@ -362,11 +363,27 @@ impl Slot {
     /// refers to the slot.
     #[doc(hidden)]
     pub fn discard_payload(&self) -> bool {
-        let is_unused = Arc::strong_count(&self.lease) <= 2 && !self.lease.trailer().is_retained();
+        let is_unused = self.is_unused();
         if is_unused {
             self.lease.free_from(PAGE_BYTES as u64);
         }
         is_unused
+    }
+
+    /// Replaces the data of a WRITE by as many other bytes, also for the next session.
+    ///
+    /// # Errors
+    /// `EIO` if anything but this value and the request's reply refers to the slot.
+    #[doc(hidden)]
+    pub fn replace_payload(&self, data: &[u8]) -> Result<(), Errno> {
+        let start = self.length.checked_sub(data.len()).filter(|_| self.is_unused()).ok_or(Errno::IO)?;
+        let at = self.lease.slot * SLOT_BYTES + start as u64;
+        let written = rustix::io::pwrite(&self.lease.journal.memory, data, at)?;
+        (written == data.len()).then_some(()).ok_or(Errno::IO)
+    }
+
+    fn is_unused(&self) -> bool {
+        Arc::strong_count(&self.lease) <= 2 && !self.lease.trailer().is_retained()
     }
 }
 
