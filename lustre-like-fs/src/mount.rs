@@ -9,6 +9,7 @@ mod attributes;
 mod direct_writes;
 mod entries;
 mod gateways;
+mod io_calls;
 #[doc(hidden)]
 pub mod ipc;
 pub(crate) mod jobs;
@@ -35,6 +36,7 @@ mod snapshots;
 mod submounts;
 mod write_backs;
 mod writes;
+mod zeroed_writes;
 
 pub use processes::ProcessAccess;
 

@@ -3,11 +3,12 @@
 //! The kernel pins the buffer's pages before it sends the request. If another node takes its turn with the mapping meanwhile, they are
 //! written back and unmapped, and the reply goes to pages that nobody sees. So such a reader first gets its data by address.
 
+use super::io_calls::IoCall;
 use super::{Requester, processes};
 use crate::cache::unmappings::{MappedGuard, UnmappingCount};
 use crate::model::Error;
 use base::limits::shrinkable;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use fuse::{CallReader, ThreadCall};
 use parking_lot::Mutex;
 use procfs_core::FromRead;
@@ -25,7 +26,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 const ATTEMPTS_MAX: usize = 8;
 /// A thread that has been forgotten has its mappings examined again.
 const THREADS_MAX: usize = 4_096;
-const VECTOR_BYTES: usize = size_of::<libc::iovec>();
 
 /// What a mount has seen of writable mappings.
 #[derive(Default)]
@@ -123,48 +123,7 @@ pub(super) fn may_be_reading(task: &Path, call: ThreadCall, ino: u64) -> bool {
         libc::SYS_io_uring_enter,
     ];
     matches!(call, ThreadCall::Known { number, .. } if OTHERS.contains(&number))
-        || ReadCall::parse(task, call).is_some_and(|read| read.ino == ino)
-}
-
-/// A thread's read(2), or one of its variants.
-struct ReadCall {
-    ino: u64,
-    offset: u64,
-    is_vectored: bool,
-    /// Of the buffer, or of the vector of buffers.
-    address: u64,
-    count: u64,
-}
-
-impl ReadCall {
-    fn parse(task: &Path, call: ThreadCall) -> Option<ReadCall> {
-        let ThreadCall::Known { number, arguments: [fd, address, count, offset, ..] } = call else {
-            return None;
-        };
-        let is_vectored = match number {
-            libc::SYS_read | libc::SYS_pread64 => false,
-            libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 if count <= libc::UIO_MAXIOV as u64 => {
-                true
-            }
-            _ => return None,
-        };
-        let info = std::fs::read_to_string(task.join(format!("fdinfo/{fd}"))).ok()?;
-        let field =
-            |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
-        let has_offset = !matches!(number, libc::SYS_read | libc::SYS_readv) && offset != u64::MAX;
-        let offset = if has_offset { offset } else { field("pos:")? };
-        Some(ReadCall { ino: field("ino:")?, offset, is_vectored, address, count })
-    }
-
-    /// The address and length of each buffer.
-    fn buffers(&self, memory: &File) -> std::io::Result<Vec<(u64, u64)>> {
-        if !self.is_vectored {
-            return Ok(vec![(self.address, self.count)]);
-        }
-        let mut vectors = vec![0; VECTOR_BYTES * self.count as usize];
-        memory.read_exact_at(&mut vectors, self.address)?;
-        Ok(vectors.chunks(VECTOR_BYTES).map(|mut each| (each.get_u64_ne(), each.get_u64_ne())).collect())
-    }
+        || IoCall::read(task, call).is_some_and(|read| read.ino == ino)
 }
 
 /// Copies the `data` at `offset` of a file to those buffers of a thread's read that are shared mappings. Blocks, and
@@ -202,8 +161,7 @@ fn copy_by_address(
             "the reader's system call cannot be seen, so its buffer is unknown",
         ));
     }
-    let Some(read) = ReadCall::parse(task, call).filter(|read| read.ino == ino && read.offset <= offset)
-    else {
+    let Some(read) = IoCall::read(task, call).filter(|read| read.ino == ino && read.offset <= offset) else {
         return Ok(());
     };
     let memory = File::options().read(true).write(true).open(task.join("mem"))?;

@@ -19,15 +19,28 @@ impl RequestTask {
         &self,
         handle: u64,
         offset: u64,
-        data: Bytes,
+        mut data: Bytes,
         flags: i32,
         is_paged: bool,
     ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let range = offset..offset + data.len() as u64;
         let _paged = self.requester().note_paged_write(range.clone(), is_paged);
-        let unstored = (is_paged && !self.was_executed())
-            .then(|| self.mount.refills.begin_write(ino, offset, data.clone(), flags & libc::O_APPEND != 0));
+        let begin_write = |data: &Bytes| {
+            self.mount.refills.begin_write(ino, offset, data.clone(), flags & libc::O_APPEND != 0)
+        };
+        let mut unstored = (is_paged && !self.was_executed()).then(|| begin_write(&data));
+        let mut restored = Ok(());
+        if let Some(doubtful) = unstored.as_ref().and_then(|_| self.requester().doubtful_bytes(offset, &data))
+        {
+            restored = match Box::pin(self.requester().original_data(offset, &data, doubtful, flags)).await {
+                Ok(Some(original)) => {
+                    (unstored, data) = (Some(begin_write(&original)), original);
+                    self.slot.replace_payload(&data)
+                }
+                result => result.map(drop),
+            };
+        }
         if flags & libc::O_APPEND != 0 && !is_paged {
             self.await_earlier_attempt().await;
         }
@@ -68,6 +81,7 @@ impl RequestTask {
         };
         let overshoot = OnceLock::new();
         let store = || async {
+            restored?;
             let (lock, written) = client.making_room(ino, attempt).await?;
             unstored.iter().for_each(|unstored| unstored.note_stored(written.end - written.start));
             // Only an append that is buffered learns where it went.

@@ -166,6 +166,11 @@ impl PagedFile {
         }
     }
 
+    /// The part of a paged write's `data` that a write-back may have zeroed in the kernel's last page.
+    pub fn doubtful_bytes(&self, offset: u64, data: &[u8]) -> Option<Range<usize>> {
+        self.last_page.doubtful_bytes(self.bound, offset, data)
+    }
+
     pub(super) fn size_bound(&self) -> u64 {
         self.bound
     }

@@ -162,6 +162,20 @@ impl LastPage {
         self.valid_until.is_some_and(|size| pages_of(range).contains(&size))
     }
 
+    /// The part of a paged write's `data` that a write-back may have zeroed, if the kernel's size is `bound`. Until
+    /// there is a sign of stores, only a part without any other byte counts, so that binary records cost nothing.
+    pub(super) fn doubtful_bytes(&self, bound: u64, offset: u64, data: &[u8]) -> Option<Range<usize>> {
+        let tail = overlap(&tail_after(bound), &(offset..offset + data.len() as u64));
+        if tail.is_empty() || !self.may_be_valid(&tail) {
+            return None;
+        }
+        let part = (tail.start - offset) as usize..(tail.end - offset) as usize;
+        let bytes = &data[part.clone()];
+        let is_doubtful =
+            if self.is_stored_into { bytes.contains(&0) } else { bytes.iter().all(|byte| *byte == 0) };
+        is_doubtful.then_some(part)
+    }
+
     /// Whether the page of `tail` has to be dropped. If not, the bytes that are still new are no longer suspect.
     pub(super) fn needs_drop(&mut self, tail: &Range<u64>) -> bool {
         let may_be_valid = self.may_be_valid(tail);
@@ -298,6 +312,19 @@ mod tests {
         assert!(page.suspects.is_empty());
         page.note_filled_data(100, &(0..200));
         assert!(is_suspect(&page));
+    }
+
+    #[test]
+    fn zeros_that_extend_a_valid_page_are_doubtful() {
+        let mut page = LastPage::default();
+        assert_eq!(page.doubtful_bytes(100, 99, b"a\0\0"), None);
+        page.note_fill(&pages_of(&NEW), 100);
+        assert_eq!(page.doubtful_bytes(100, 99, b"a\0\0"), Some(1..3));
+        assert_eq!(page.doubtful_bytes(100, 99, b"ab\0"), None);
+        page.note_write_back(&(0..100));
+        assert_eq!(page.doubtful_bytes(100, 99, b"ab\0"), Some(1..3));
+        assert_eq!(page.doubtful_bytes(100, 99, b"\0bc"), None);
+        assert_eq!(page.doubtful_bytes(100, page_bytes(), b"\0"), None);
     }
 
     #[test]

@@ -152,6 +152,56 @@ fn a_zero_that_is_stored_into_a_new_record_stays_from_the_first_write_back_on() 
     assert_eq!(ran.out, "0\n", "{ran:?}");
 }
 
+/// Each kind of call adds records on the mapped descriptor, while a thread has the last page written back. Some records
+/// are zeros, and some take several requests; only such an append may fail. Prints the calls whose file is wrong.
+const RECORDS_OF_EACH_CALL: &str = r#"
+import ctypes, errno, fcntl, mmap, os, threading
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+parts = lambda record: [record[:7], b"", record[7:30], record[30:]]
+calls = {
+    "write": lambda record: os.write(file, record),
+    "writev": lambda record: os.writev(file, parts(record)),
+    "pwrite": lambda record: os.pwrite(file, wanted[-9:] + record, len(wanted) - 9),
+    "pwritev": lambda record: os.pwritev(file, parts(record), len(wanted)),
+    "rwf_append": lambda record: os.pwritev(file, parts(record), 0, os.RWF_APPEND),
+    "o_append": lambda record: fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND) or os.write(file, record),
+}
+for name, call in calls.items():
+    wanted = b"x" * (mmap.PAGESIZE + 100)
+    with open(f"/ssi/{name}", "wb") as new:
+        new.write(wanted)
+    file, done = os.open(new.name, os.O_RDWR), threading.Event()
+    os.lseek(file, 0, os.SEEK_END)
+    address = libc.mmap(None, ctypes.c_size_t(64 << 20), 3, mmap.MAP_SHARED, file, ctypes.c_long(0))
+    dirty = lambda: ctypes.memset(address + len(wanted) - 1, ord("x"), 1)
+    def write_back():
+        while not done.wait(0.0001):
+            dirty()
+            libc.sync_file_range(file, ctypes.c_long(0), ctypes.c_long(0), 2)
+    dirty()
+    (thread := threading.Thread(target=write_back)).start()
+    for number in range(24):
+        record = [bytes(range(1, 200)), bytes(99), b"a\0b" * 30][number % 3]
+        record = record * (25_000 if number % 12 == 9 else 1) + b"x"
+        try:
+            call(record)
+            wanted += record
+        except OSError as error:
+            assert error.errno == errno.EIO and "append" in name and len(record) > 1 << 20
+    done.set()
+    thread.join()
+    os.fsync(file)
+    if open(new.name, "rb").read() != wanted:
+        print(name)
+"#;
+
+#[test]
+fn records_of_every_kind_of_write_stay_while_their_page_is_written_back() {
+    let ran = cluster!(2).on(1, &["python3", "-c", RECORDS_OF_EACH_CALL]);
+    assert_eq!((ran.code, &*ran.out), (0, ""), "{ran:?}");
+}
+
 /// A file grows in each of four ways, while threads ask for its size and have it written back. Each new record is
 /// stored into, written back and zeroed at once. Prints how many bytes are wrong.
 const ZEROS_BESIDE_OTHER_REQUESTS: &str = r#"
