@@ -183,6 +183,21 @@ impl CacheState {
         }
     }
 
+    /// Like [`CacheState::add_pages`], for bytes that a write has copied into pages.
+    ///
+    /// Only a whole page becomes valid by that. Any other one is kept locked, so if it gave a revocation a further
+    /// pass, a writer of short records could hold that up for ever.
+    pub fn add_written_pages(&mut self, ino: u64, copied: Range<u64>) {
+        let page = crate::host::page_bytes();
+        let whole = copied.start.next_multiple_of(page)..copied.end / page * page;
+        let entry = self.records.entries.get(&ino);
+        if !entry.is_some_and(|entry| entry.is_being_revoked && entry.invalidations.1 > 0) {
+            self.add_pages(ino, copied);
+        } else if !whole.is_empty() {
+            self.add_pages(ino, whole);
+        }
+    }
+
     /// Like [`CacheState::add_pages`], for pages that `thread` has asked the daemon to fill.
     pub fn fill_pages(&mut self, ino: u64, range: Range<u64>, thread: Option<u32>) {
         self.add_pages(ino, range.clone());

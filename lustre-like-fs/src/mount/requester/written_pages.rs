@@ -39,7 +39,7 @@ impl<'a> Requester<'a> {
         let has_pages = lock.is_exclusive();
         let may_differ = if has_pages {
             let mut state = cache.state();
-            state.add_pages(ino, copied.clone());
+            state.add_written_pages(ino, copied.clone());
             state.may_have_refilled(ino, &copied, self.thread()) || written != copied
         } else {
             cache.state().inodes.note_pages(ino);

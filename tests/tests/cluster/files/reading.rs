@@ -266,6 +266,18 @@ print(len(list(readers)), os.pread(f, 9, 1 << 40))";
 }
 
 #[test]
+fn a_writer_of_short_records_does_not_hold_up_a_reader() {
+    // The writer stays in one page, and stops only when the reader has finished.
+    let program = "import os, subprocess
+for number in range(3):
+    f = os.open(path := f'/ssi/{number}', os.O_RDWR | os.O_CREAT | os.O_TRUNC); os.write(f, bytes(65586))
+    reader = subprocess.Popen(['onnode', '2', 'stat', '-c', '%s', path])
+    while reader.poll() is None: os.pwrite(f, b'x' * 50, 65536)";
+    let ran = cluster!(2).on(1, &["python3", "-c", program]);
+    assert_eq!(ran.out, "65586\n".repeat(3), "{ran:?}");
+}
+
+#[test]
 fn what_was_read_ahead_gives_way_to_every_change() {
     let cluster = cluster!(3);
     cluster.ok(1, "touch /ssi/other");
