@@ -17,7 +17,7 @@ use crate::host::now;
 use crate::model::FILE_BYTES_MAX;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,8 @@ pub struct KernelCache {
     state: Arc<Mutex<CacheState>>,
     pub(super) notifier: fuse::Notifier,
     background: queued_pages::BackgroundRequests,
+    /// The files whose pages the last daemon held under EX, until their first write.
+    inherited: Mutex<HashSet<u64>>,
     locked_pages: locked_pages::LockedPages,
     paged_files: Mutex<HashMap<u64, growth::PagedFile>>,
     pauses: overshoots::WantedPauses,
@@ -41,10 +43,12 @@ impl KernelCache {
     pub(super) fn new(state: Arc<Mutex<CacheState>>, notifier: fuse::Notifier) -> Arc<KernelCache> {
         let (background, locked_pages, paged_files, pauses, removals, size_turns, unmappings) =
             Default::default();
+        let inherited = Mutex::new(state.lock().inherited_writable_pages().collect());
         Arc::new(KernelCache {
             state,
             notifier,
             background,
+            inherited,
             locked_pages,
             paged_files,
             pauses,

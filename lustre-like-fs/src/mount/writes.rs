@@ -26,6 +26,7 @@ impl RequestTask {
         let (client, ino) = (self.client(), self.header.nodeid);
         let range = offset..offset + data.len() as u64;
         let _paged = self.requester().note_paged_write(range.clone(), is_paged);
+        self.requester().protect_inherited_page(handle, &range);
         let begin_write = |data: &Bytes| {
             self.mount.refills.begin_write(ino, offset, data.clone(), flags & libc::O_APPEND != 0)
         };

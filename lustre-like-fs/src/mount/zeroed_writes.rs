@@ -9,6 +9,8 @@ use super::{Requester, processes};
 use crate::host;
 use bytes::Bytes;
 use fuse::ThreadCall;
+use procfs_core::FromRead;
+use procfs_core::process::MemoryMaps;
 use rustix::io::Errno;
 use std::fs::File;
 use std::ops::Range;
@@ -42,22 +44,39 @@ impl WritePart {
         (position <= last).then_some(position)
     }
 
-    /// The bytes at `wanted` of this part. `None` if the thread's buffers cannot be seen. Blocks.
-    fn read_original(&self, task: &Path, call: ThreadCall, wanted: Range<usize>) -> Option<Original> {
+    /// Whether any of these addresses maps bytes of the file that this part, or the zeroing, may have changed. Blocks.
+    fn changes_any(&self, task: &Path, addresses: &[Range<u64>]) -> bool {
+        let changed = self.range.start..self.range.end.next_multiple_of(host::page_bytes());
+        let maps = MemoryMaps::from_file(task.join("maps")).into_iter().flatten();
+        maps.filter(|map| map.inode == self.ino).any(|map| {
+            addresses.iter().any(|source| {
+                let (start, end) = (source.start.max(map.address.0), source.end.min(map.address.1));
+                let in_file = |address: u64| map.offset.saturating_add(address - map.address.0);
+                start < end && in_file(start) < changed.end && changed.start < in_file(end)
+            })
+        })
+    }
+
+    /// The original of the bytes `received` at `at` of this part. `None` unless it shows that they were zeroed. Blocks.
+    fn read_original(&self, task: &Path, call: ThreadCall, at: usize, received: &[u8]) -> Option<Original> {
         let write = IoCall::write(task, call).filter(|write| write.ino == self.ino)?;
         let memory = File::open(task.join("mem")).ok()?;
         let buffers = write.buffers(&memory).ok()?;
         let total = buffers.iter().try_fold(0_u64, |sum, (_, length)| sum.checked_add(*length))?;
-        let mut skip = self.position(write.offset, total)? + wanted.start as u64;
-        let mut bytes = vec![0; wanted.len()];
-        let mut rest = &mut bytes[..];
+        let mut skip = self.position(write.offset, total)? + at as u64;
+        let mut bytes = vec![0; received.len()];
+        let (mut rest, mut sources) = (&mut bytes[..], Vec::new());
         for (address, length) in buffers {
             let skipped = skip.min(length);
             let part = rest.split_off_mut(..rest.len().min((length - skipped) as usize))?;
-            memory.read_exact_at(part, address.saturating_add(skipped)).ok()?;
+            let first = address.saturating_add(skipped);
+            memory.read_exact_at(part, first).ok()?;
+            sources.push(first..first.saturating_add(part.len() as u64));
             skip -= skipped;
         }
-        Some(Original { bytes, is_guessed: self.is_append && total > self.range.end - self.range.start })
+        let is_guessed = self.is_append && total > self.range.end - self.range.start;
+        (is_zeroed(received, &bytes) && !self.changes_any(task, &sources))
+            .then_some(Original { bytes, is_guessed })
     }
 }
 
@@ -72,7 +91,30 @@ fn is_zeroed(received: &[u8], original: &[u8]) -> bool {
     received != original && received.iter().zip(original).all(|(now, before)| *now == 0 || now == before)
 }
 
+/// The kernel's size before a write, given the one that it has now. The last daemon may have raised that for a write
+/// that `is_repeated`, to the write's end or to the end of a page.
+fn size_before(written: &Range<u64>, size: Option<u64>, is_repeated: bool) -> u64 {
+    let Some(size) = size else { return written.start };
+    let may_be_raised =
+        size == written.end || written.contains(&size) && size.is_multiple_of(host::page_bytes());
+    if is_repeated && may_be_raised { written.start } else { size }
+}
+
 impl Requester<'_> {
+    /// A new daemon knows neither a file's size in the kernel, nor whether a mapping stores into it. To be called
+    /// before a write waits for anything.
+    pub(super) fn protect_inherited_page(&self, handle: u64, written: &Range<u64>) {
+        let ino = self.header.nodeid;
+        let Some(cache) = self.client.cache().filter(|cache| cache.kernel.take_inherited(ino)) else {
+            return;
+        };
+        let held = self.thread().and_then(|thread| processes::held_inode(&**self.processes, thread, ino));
+        let is_repeated = self.cache_unless_repeated().is_none();
+        let size = size_before(written, held.map(|(_, stat)| stat.stx_size), is_repeated);
+        cache.kernel.note_paged_reader(ino, handle, None);
+        cache.kernel.presume_stores(ino, size, is_repeated.then_some(written));
+    }
+
     /// The part of a paged write's `data` that the kernel may have zeroed.
     pub(super) fn doubtful_bytes(&self, offset: u64, data: &[u8]) -> Option<Range<usize>> {
         self.client
@@ -94,8 +136,9 @@ impl Requester<'_> {
         let call = processes::system_call(&**self.processes, thread).await;
         let is_append = flags & libc::O_APPEND != 0 || asks_to_append(call);
         let part = WritePart { ino, range: offset..offset + data.len() as u64, is_append };
-        let (task, wanted) = (self.directory_of(thread), doubtful.clone());
-        let reading = host::spawn_blocking(move || part.read_original(&task, call, wanted));
+        let (task, at, received) =
+            (self.directory_of(thread), doubtful.start, data[doubtful.clone()].to_vec());
+        let reading = host::spawn_blocking(move || part.read_original(&task, call, at, &received));
         let refuse = |why: &str| {
             tracing::error!(
                 ino,
@@ -107,7 +150,7 @@ impl Requester<'_> {
         let Ok(Ok(original)) = tokio::time::timeout(BUFFER_TIMEOUT, reading).await else {
             return refuse("its buffer cannot be read in time");
         };
-        match original.filter(|original| is_zeroed(&data[doubtful.clone()], &original.bytes)) {
+        match original {
             None => Ok(None),
             Some(Original { is_guessed: true, .. }) => refuse("it is a divided append"),
             Some(Original { bytes, .. }) => {
@@ -131,6 +174,17 @@ mod tests {
         for (call_offset, total) in [(69, 80), (101, 80), (100, 49)] {
             assert_eq!(part(false).position(call_offset, total), None);
         }
+    }
+
+    #[test]
+    fn a_size_that_the_last_daemon_may_have_raised_is_not_the_one_before_the_write() {
+        let (page, written) = (host::page_bytes(), 100..host::page_bytes() + 100);
+        let before = |size, is_repeated| size_before(&written, Some(size), is_repeated);
+        assert_eq!(
+            [50, 150, page, written.end, 2 * page].map(|size| before(size, true)),
+            [50, 150, 100, 100, 2 * page]
+        );
+        assert_eq!([before(page, false), size_before(&written, None, false)], [page, 100]);
     }
 
     #[test]

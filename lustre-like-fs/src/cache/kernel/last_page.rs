@@ -50,6 +50,8 @@ pub(super) struct DropStart {
 #[derive(Default)]
 pub struct LastPage {
     pub(super) is_stored_into: bool,
+    /// That is only presumed, until one write has been protected.
+    pub(super) is_presumed: bool,
     /// The file ended here in a page that the kernel may have. In doubt, this stays.
     valid_until: Option<u64>,
     /// Of the last page.
@@ -77,6 +79,20 @@ impl LastPage {
     pub(super) fn note_data(&mut self, bound: u64, size: u64) {
         self.data_end = self.data_end.max(size);
         self.suspect(bound.max(self.told));
+    }
+
+    pub(super) fn note_stores(&mut self) {
+        (self.is_stored_into, self.is_presumed) = (true, false);
+    }
+
+    /// The last daemon may have left a page that ends at `size`, and may have seen stores into it.
+    pub(super) fn presume_stores(&mut self, size: u64) {
+        self.is_presumed |= !std::mem::replace(&mut self.is_stored_into, true);
+        self.valid_until = Some(size);
+    }
+
+    pub(super) fn end_presumption(&mut self) {
+        self.is_stored_into &= !std::mem::take(&mut self.is_presumed);
     }
 
     /// Other requests may find this size before the reply to the one that makes it.
@@ -207,7 +223,7 @@ impl LastPage {
 
     /// Returns the suspect parts of `range`, and bytes that the write-back has zeroed although programs know them.
     pub(super) fn note_write_back(&mut self, range: &Range<u64>) -> (SuspectBytes, Option<Range<u64>>) {
-        self.is_stored_into = true;
+        self.note_stores();
         if !tail_after(range.end).is_empty() {
             self.valid_until = self.valid_until.max(Some(range.end));
         }

@@ -25,12 +25,29 @@ impl KernelCache {
 
     /// Whether the file's writes are protected already.
     pub fn is_stored_into(&self, ino: u64) -> bool {
-        self.with_last_page(ino, |page| page.is_stored_into) == Some(true)
+        self.with_last_page(ino, |page| page.is_stored_into && !page.is_presumed) == Some(true)
     }
 
     /// Protects the writes of a file that a program may store into, before its first write-back shows that.
     pub fn expect_stores(&self, ino: u64) {
-        self.with_last_page(ino, |page| page.is_stored_into = true);
+        self.with_last_page(ino, LastPage::note_stores);
+    }
+
+    /// True once for each file of which the last daemon may have left writable pages.
+    pub fn take_inherited(&self, ino: u64) -> bool {
+        self.inherited.lock().remove(&ino)
+    }
+
+    /// Protects the next write that extends such a file. Its size in the kernel is `size`, or was before the last
+    /// daemon began the `repeated` write.
+    pub fn presume_stores(&self, ino: u64, size: u64, repeated: Option<&Range<u64>>) {
+        self.with_paged_file(ino, |file| {
+            file.note_size(size);
+            file.note_padding(size);
+            file.last_page.presume_stores(size);
+            // The size may have been raised already, so a write-back can bring the zeros at any time.
+            repeated.inspect(|written| file.last_page.note_data(size, written.end));
+        });
     }
 
     /// Records a write that ends at `end`, before its reply. Pass the result to [`KernelCache::outgrow`], unless it is
@@ -67,7 +84,10 @@ impl KernelCache {
             }
             is_dropped = self.outgrow_page(ino, tail, may_be_locked).await;
         }
-        self.with_last_page(ino, |page| page.note_told(end));
+        self.with_last_page(ino, |page| {
+            page.note_told(end);
+            page.end_presumption();
+        });
         is_dropped
     }
 

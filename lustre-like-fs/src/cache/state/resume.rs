@@ -27,6 +27,11 @@ impl InheritedLocks {
 }
 
 impl CacheState {
+    /// Before the takeover: the files of which the last daemon may have left writable pages.
+    pub fn inherited_writable_pages(&self) -> impl Iterator<Item = u64> {
+        self.log.contents.page_locks.iter().filter(|(_, mode)| **mode == Mode::EX as u32).map(|(ino, _)| *ino)
+    }
+
     pub fn inherited_locks(&self, writes: &[BufferedRange]) -> InheritedLocks {
         let mut modes = self.log.contents.page_locks.clone();
         for (ino, _) in writes {

@@ -202,6 +202,69 @@ fn records_of_every_kind_of_write_stay_while_their_page_is_written_back() {
     assert_eq!((ran.code, &*ran.out), (0, ""), "{ran:?}");
 }
 
+/// Adds records with the flags `argv[1]` until /dev/shm/stop exists, while a thread has the last page written back.
+/// Prints the number of wrong bytes.
+const RECORDS_UNTIL_STOPPED: &str = r#"
+import ctypes, mmap, os, sys, threading
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+with open("/ssi/records", "wb") as new:
+    end = new.write(b"x" * (mmap.PAGESIZE + 100))
+file = os.open(new.name, int(sys.argv[1]))
+os.lseek(file, 0, os.SEEK_END)
+address = libc.mmap(None, ctypes.c_size_t(64 << 20), 3, mmap.MAP_SHARED, file, ctypes.c_long(0))
+done = threading.Event()
+def write_back():
+    while not done.wait(0.0001):
+        ctypes.memset(address + end - 1, ord("x"), 1)
+        libc.sync_file_range(file, ctypes.c_long(0), ctypes.c_long(0), 2)
+ctypes.memset(address + end - 1, ord("x"), 1)
+(thread := threading.Thread(target=write_back)).start()
+while not os.path.exists("/dev/shm/stop"):
+    end += os.write(file, b"x" * 100)
+    with open("/dev/shm/progress", "a") as progress:
+        print(end, file=progress)
+done.set()
+thread.join()
+os.fsync(file)
+print(end - open(new.name, "rb").read().count(b"x"))
+"#;
+
+#[test]
+fn records_that_extend_a_mapped_page_stay_through_restarts_of_the_daemon() {
+    let cluster = cluster!(2);
+    let records = || cluster.ok(1, "wc -l < /dev/shm/progress").parse::<u32>().unwrap();
+    for flags in [libc::O_RDWR, libc::O_RDWR | libc::O_APPEND] {
+        cluster.ok(1, "rm -f /dev/shm/stop /ssi/records; : > /dev/shm/progress");
+        let ran = std::thread::scope(|scope| {
+            let writer =
+                scope.spawn(|| cluster.on(1, &["python3", "-c", RECORDS_UNTIL_STOPPED, &flags.to_string()]));
+            let await_records = || {
+                let before = records();
+                wait_until("records are added", PATIENCE, || writer.is_finished() || records() > before + 3);
+            };
+            for _ in 0..scaled(3, 30) {
+                await_records();
+                super::restart_daemon(&cluster, 1, "ssid-data");
+            }
+            await_records();
+            cluster.ok(1, "touch /dev/shm/stop");
+            writer.join().unwrap()
+        });
+        assert_eq!((ran.code, &*ran.out), (0, "0\n"), "flags {flags}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_write_from_the_page_that_it_changes_keeps_its_zeros() {
+    let cluster = cluster!(1);
+    let mut python = Python::on(&cluster, 1, "f");
+    python.eval("os.write(f, b'x' * 100), os.ftruncate(f, 200), len(m := memoryview(mmap.mmap(f, 0)))");
+    python.eval("os.ftruncate(f, 100), m.__setitem__(0, 97), m.obj.flush()");
+    assert_eq!(python.eval("os.pwritev(f, [m[104:108], b'abcd'], 100)"), "8");
+    assert_eq!(python.eval("os.pread(f, 99, 100).hex()"), "0000000061626364");
+}
+
 /// A file grows in each of four ways, while threads ask for its size and have it written back. Each new record is
 /// stored into, written back and zeroed at once. Prints how many bytes are wrong.
 const ZEROS_BESIDE_OTHER_REQUESTS: &str = r#"
