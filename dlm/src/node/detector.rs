@@ -15,7 +15,9 @@
 //!
 //! Invariants: an edge is identified by its wait and its grant, whose ids are never reused. An edge seen in both rounds thus
 //! existed in between, and a cycle of such edges existed as a whole at the end of the first. A node that does not reply can hide
-//! a cycle but never create one.
+//! a cycle but never create one: [`evidence`] discards the edges that others report on its behalf.
+
+mod evidence;
 
 use super::local_table::PROXY_NODE;
 use super::values::ParkedRequest;
@@ -196,24 +198,33 @@ impl Node {
 
     /// Ends a search round: after the first round, confirms the cycles found; after the second, refuses the victims' waits.
     fn conclude(&mut self, round: SearchRound) {
+        let seen = evidence::trusted(round.seen, &round.missing);
         if round.cycles.is_empty() {
-            let found = cycles(&round.seen);
+            let found = cycles(&seen);
             if has_bug!(self, ConfirmsNothing) {
-                return self.refuse_victims(&found, &round.seen);
+                return self.refuse_victims(&found, &seen);
             }
-            return self.confirm(found);
+            return self.confirm(found, &seen);
         }
-        self.refuse_victims(&round.cycles, &round.seen);
+        self.refuse_victims(&round.cycles, &seen);
     }
 
-    /// Starts the second round, which checks that the edges of these cycles still exist.
-    fn confirm(&mut self, found: Vec<Cycle>) {
+    /// Starts the second round, which checks that the edges of these cycles, and the waits that cause them, still exist.
+    fn confirm(&mut self, found: Vec<Cycle>, seen: &[ObservedEdge]) {
         if found.is_empty() {
             return;
         }
         let mut queries: BTreeMap<NodeId, BTreeSet<Edge>> = BTreeMap::new();
-        for observed in found.iter().flat_map(|cycle| &cycle.edges) {
+        let edges = found.iter().flat_map(|cycle| &cycle.edges).copied().collect();
+        let edges = evidence::with_causes(edges, seen);
+        for observed in &edges {
             queries.entry(observed.site).or_default().insert(observed.edge);
+        }
+        // The node of a scoped lock has no edge to confirm, but its reply shows that it still runs.
+        for node in self.cluster.live() {
+            if edges.iter().any(|observed| evidence::depends_on(&observed.edge, node)) {
+                queries.entry(node).or_default();
+            }
         }
         let round = self.begin_round(queries.keys().copied().collect(), found);
         for (site, edges) in queries {

@@ -120,6 +120,12 @@ fn missed_views_are_survived() {
     );
 }
 
+/// In this seed a conversion queues behind that of a crashed node, at a master that learns of the crash late.
+#[test]
+fn a_request_of_a_crashed_node_causes_no_victim() {
+    run_seed(417_230_647, lagging(Views::Required)[1]);
+}
+
 #[test]
 fn applying_only_the_newest_view_is_caught() {
     let (seed, fault) = caught(CanaryBug::None, lagging(Views::Newest)[0], 0);

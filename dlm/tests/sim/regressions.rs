@@ -7,6 +7,7 @@ mod manual_cluster;
 mod missed_views;
 mod moves;
 mod scoped;
+mod stale_requests;
 
 use super::users::bytes;
 use crate::event::PurgeCause;

@@ -218,11 +218,16 @@ impl ManualCluster {
     }
 
     pub fn advance_time(&mut self, length: Duration) {
+        self.advance_time_but(length, &[]);
+    }
+
+    /// As `advance_time`, but the messages on the `held` channels stay in flight.
+    pub fn advance_time_but(&mut self, length: Duration, held: &[(NodeId, NodeId)]) {
         self.now = self.now + length;
         for node in [ONE, TWO, THREE] {
             self.apply(node, Event::Tick);
         }
-        self.settle();
+        self.settle_but(held);
     }
 
     /// The lock id of a queued request.

@@ -8,8 +8,20 @@ use crate::Refusal;
 impl ManualCluster {
     /// Requests a scoped lock.
     fn request_part(&mut self, node: NodeId, key: Key, mode: Mode, scope: Scope) -> u64 {
+        self.request_part_in(Transaction(0), node, key, mode, scope)
+    }
+
+    /// Requests a scoped lock for a transaction.
+    fn request_part_in(
+        &mut self,
+        transaction: Transaction,
+        node: NodeId,
+        key: Key,
+        mode: Mode,
+        scope: Scope,
+    ) -> u64 {
         self.last_tag += 1;
-        let (tag, owner, transaction) = (self.last_tag, Self::owner(node), Transaction(0));
+        let (tag, owner) = (self.last_tag, Self::owner(node));
         let (lockspace, parent, name, flags) = (key.lockspace, None, key.name, Flags::NONE);
         let deadline = None;
         self.apply(
@@ -31,7 +43,7 @@ impl ManualCluster {
         tag
     }
 
-    fn refusal(&self, tag: u64) -> Option<Refusal> {
+    pub(super) fn refusal(&self, tag: u64) -> Option<Refusal> {
         self.effects.iter().find_map(|output| match output {
             UserEffect::Refused { tag: refused, why, .. } if *refused == tag => Some(*why),
             _ => None,
@@ -74,4 +86,36 @@ fn a_deadlock_over_ranges_of_two_nodes_has_one_victim() {
 #[test]
 fn a_deadlock_over_bits_of_two_nodes_has_one_victim() {
     crossed(Scope::Bits(5));
+}
+
+/// Node 1 masters two resources. Node 3 holds one and waits for the other, and may die before node 2 closes the cycle.
+/// `transactions` are those of nodes 2 and 3. Returns the refusal of node 2's request.
+fn closed_by_a_survivor(transactions: [u64; 2], dies: bool) -> Option<Refusal> {
+    let mut stage = ManualCluster::new(CanaryBug::None);
+    let scope = Scope::Bits(1);
+    let named = |name: &str| Key::new(Lockspace(1), Name::new(name.as_bytes()).unwrap());
+    let (one, other) = (named("one"), named("other"));
+    for key in [one, other] {
+        stage.request_part(ONE, key, Mode::NL, scope);
+    }
+    let [survivor, doomed] = transactions.map(Transaction);
+    stage.request_part_in(survivor, TWO, one, Mode::EX, scope);
+    stage.request_part_in(doomed, THREE, other, Mode::EX, scope);
+    stage.request_part_in(doomed, THREE, one, Mode::EX, scope);
+    if dies {
+        stage.dies(THREE, false);
+    }
+    let closes = stage.request_part_in(survivor, TWO, other, Mode::EX, scope);
+    for _ in 0..6 {
+        stage.advance_time(crate::Config::default().patience);
+    }
+    stage.refusal(closes)
+}
+
+#[test]
+fn the_scoped_locks_of_a_dead_node_cause_no_victim() {
+    for transactions in [[2, 0], [2, 1]] {
+        let refusals = [false, true].map(|dies| closed_by_a_survivor(transactions, dies));
+        assert_eq!(refusals, [Some(Refusal::Deadlock), None], "{transactions:?}");
+    }
 }
