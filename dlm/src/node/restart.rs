@@ -218,12 +218,13 @@ impl Node {
     fn purge_frozen(&mut self, key: Key, node: NodeId) {
         let Some(holder) = self.holder(&key, node) else { return };
         self.apply_at_master(Event::Gone(PurgeCause::Lock(Owner { node, holder: 0 }, holder.lock)));
+        // The node's next lock would pass for the one whose value they wait for, although it has got no `Fetch`.
+        self.release_readers(key);
         if let Some(request) =
             self.master_resources.get_mut(&key).and_then(|resource| resource.early_requests.remove(&node))
         {
             self.on_request(node, request);
         }
-        self.release_readers(key);
         self.update_empty(key);
     }
 

@@ -76,6 +76,12 @@ fn locks_obey_views_and_leases_whatever_happens() {
     assert!(few || ends > count / 2 && declared as usize > count / 2, "the storms are none");
 }
 
+/// At this seed a reader waits for the value of a frozen lock, whose node asks for a new lock before it has settled.
+#[test]
+fn a_reader_is_served_when_its_writers_frozen_lock_is_replaced() {
+    check_seed(417_233_452, SimConfig::default());
+}
+
 /// The oracles detect bugs between membership and locks that are injected by misconfiguring correct code.
 #[test]
 fn canaries_are_heard() {
