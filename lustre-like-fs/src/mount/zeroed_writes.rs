@@ -2,7 +2,8 @@
 //!
 //! Such a request takes its data from the page cache only when it is read. Since Linux 6.17 a write-back zeroes its
 //! page beyond the kernel's size, which the write has not raised yet. The only other copy of the bytes is then the
-//! program's buffer, which stays as it is until the reply.
+//! program's buffer, which stays as it is until the reply. A call without such a buffer, like sendfile(2), is
+//! interrupted instead, so that the program repeats it.
 
 use super::io_calls::IoCall;
 use super::{Requester, processes};
@@ -57,7 +58,7 @@ impl WritePart {
         })
     }
 
-    /// The original of the bytes `received` at `at` of this part. `None` unless it shows that they were zeroed. Blocks.
+    /// The original of the bytes `received` at `at` of this part. `None` if no buffer has it. Blocks.
     fn read_original(&self, task: &Path, call: ThreadCall, at: usize, received: &[u8]) -> Option<Original> {
         let write = IoCall::write(task, call).filter(|write| write.ino == self.ino)?;
         let memory = File::open(task.join("mem")).ok()?;
@@ -75,7 +76,7 @@ impl WritePart {
             skip -= skipped;
         }
         let is_guessed = self.is_append && total > self.range.end - self.range.start;
-        (is_zeroed(received, &bytes) && !self.changes_any(task, &sources))
+        (!is_zeroed(received, &bytes) || !self.changes_any(task, &sources))
             .then_some(Original { bytes, is_guessed })
     }
 }
@@ -151,13 +152,25 @@ impl Requester<'_> {
             return refuse("its buffer cannot be read in time");
         };
         match original {
-            None => Ok(None),
+            // Every write of such a thread looks like this, and few programs repeat an interrupted write(2).
+            None if matches!(call, ThreadCall::Unknown | ThreadCall::Gone) => Ok(None),
+            None => self.interrupt_if_zeroed(offset + at as u64, &data[doubtful]).await.map(|()| None),
+            Some(Original { bytes, .. }) if !is_zeroed(&data[doubtful.clone()], &bytes) => Ok(None),
             Some(Original { is_guessed: true, .. }) => refuse("it is a divided append"),
             Some(Original { bytes, .. }) => {
                 // The page keeps the zeros, so the write has to drop it.
                 self.client.cache().inspect(|cache| cache.kernel.expect_stores(ino));
                 Ok(Some([&data[..doubtful.start], &bytes, &data[doubtful.end..]].concat().into()))
             }
+        }
+    }
+
+    /// Fails with `EINTR` if a write-back may have made the `bytes` at `offset`. It zeroes all of them or none.
+    async fn interrupt_if_zeroed(&self, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
+        let tail = offset..offset + bytes.len() as u64;
+        match self.client.cache().filter(|_| bytes.iter().all(|byte| *byte == 0)) {
+            Some(cache) if cache.kernel.may_have_zeroed(self.header.nodeid, tail).await => Err(Errno::INTR),
+            _ => Ok(()),
         }
     }
 }

@@ -58,6 +58,8 @@ pub struct LastPage {
     fills: u64,
     /// From the count of a last page's write-backs that have ended, to that of all.
     pub(super) write_backs: Range<u64>,
+    /// One of them may have begun since a write last asked for that.
+    pub(super) is_written_back: bool,
     /// No range spans two pages.
     suspects: RangeSet<u64>,
     /// The sizes in lowering replies whose callers may still zero the rest of the page.
@@ -88,7 +90,7 @@ impl LastPage {
     /// The last daemon may have left a page that ends at `size`, and may have seen stores into it.
     pub(super) fn presume_stores(&mut self, size: u64) {
         self.is_presumed |= !std::mem::replace(&mut self.is_stored_into, true);
-        self.valid_until = Some(size);
+        (self.valid_until, self.is_written_back) = (Some(size), true);
     }
 
     pub(super) fn end_presumption(&mut self) {
@@ -237,6 +239,7 @@ impl LastPage {
         );
         let is_counted = !ranges.is_empty() || !tail_after(range.end).is_empty();
         self.write_backs.end += u64::from(is_counted);
+        self.is_written_back |= is_counted;
         (SuspectBytes { ranges, known_size: self.told, is_counted }, zeroed)
     }
 

@@ -50,6 +50,13 @@ impl KernelCache {
         });
     }
 
+    /// Whether a write-back may have zeroed `tail` of the paged write that is in flight. The page is dropped first,
+    /// which waits for every write-back that has begun, and lets a repeated write keep the page locked.
+    pub async fn may_have_zeroed(self: &Arc<Self>, ino: u64, tail: Range<u64>) -> bool {
+        self.drop_unless_locked(ino, tail).await;
+        self.with_last_page(ino, |page| std::mem::take(&mut page.is_written_back)) == Some(true)
+    }
+
     /// Records a write that ends at `end`, before its reply. Pass the result to [`KernelCache::outgrow`], unless it is
     /// empty.
     pub fn note_write(&self, ino: u64, end: u64, is_paged: bool) -> Vec<SuspectTail> {

@@ -159,7 +159,22 @@ import ctypes, errno, fcntl, mmap, os, threading
 libc = ctypes.CDLL(None)
 libc.mmap.restype = ctypes.c_void_p
 parts = lambda record: [record[:7], b"", record[7:30], record[30:]]
+def copy(record, call):
+    with open("/ssi/source", "wb") as source:
+        source.write(record)
+    with open(source.name, "rb") as source:
+        while call(source.fileno()):
+            pass
+def splice(source):
+    rest = moved = os.splice(source, pipe[1], 1 << 16)
+    while rest:
+        rest -= os.splice(pipe[0], file, rest)
+    return moved
+pipe = os.pipe()
 calls = {
+    "sendfile": lambda record: copy(record, lambda source: os.sendfile(file, source, None, 1 << 30)),
+    "copy_file_range": lambda record: copy(record, lambda source: os.copy_file_range(source, file, 1 << 30)),
+    "splice": lambda record: copy(record, splice),
     "write": lambda record: os.write(file, record),
     "writev": lambda record: os.writev(file, parts(record)),
     "pwrite": lambda record: os.pwrite(file, wanted[-9:] + record, len(wanted) - 9),
@@ -200,6 +215,22 @@ for name, call in calls.items():
 fn records_of_every_kind_of_write_stay_while_their_page_is_written_back() {
     let ran = cluster!(2).on(1, &["python3", "-c", RECORDS_OF_EACH_CALL]);
     assert_eq!((ran.code, &*ran.out), (0, ""), "{ran:?}");
+}
+
+#[test]
+fn a_sendfile_of_zeros_is_interrupted_only_once_and_only_after_a_store_into_its_page() {
+    let cluster = cluster!(1);
+    cluster.ok(1, "printf xxxx > /ssi/f");
+    let mut python = Python::on(&cluster, 1, "f");
+    python.eval("(ctypes := __import__('ctypes')), (libc := ctypes.CDLL(None, use_errno=True))");
+    python.eval("os.write(zeros := os.memfd_create('zeros'), bytes(99)), os.lseek(zeros, 0, os.SEEK_SET)");
+    python.eval("os.lseek(f, 0, os.SEEK_END), (m := mmap.mmap(f, 0))");
+    let send = "libc.sendfile(f, zeros, None, ctypes.c_size_t(2))";
+    assert_eq!(python.eval(&format!("m[0], {send}")), "(120, 2)");
+    python.ok("m.__setitem__(0, 97)");
+    let calls = python.eval(&format!("{send}, errno.errorcode.get(ctypes.get_errno()), {send}"));
+    assert_eq!(calls, "(-1, 'EINTR', 2)");
+    assert_eq!(python.eval("os.pread(f, 99, 0).hex()"), "6178787800000000");
 }
 
 /// Adds records with the flags `argv[1]` until /dev/shm/stop exists, while a thread has the last page written back.
