@@ -48,7 +48,8 @@ impl HeldSize {
         outwait(callers.clone(), false).await;
         drop(turn);
         let Some(Lowering { size, awaited }) = lowered else { return };
-        if !tail_after(size).is_empty() {
+        let tail = tail_after(size);
+        if !tail.is_empty() {
             let mut gone_on = pin!(outwait(callers.clone(), true));
             tokio::select! {
                 biased;
@@ -59,11 +60,11 @@ impl HeldSize {
                     gone_on.await;
                 }
             }
-            kernel.invalidate_pages(ino, tail_after(size)).await;
         }
-        kernel.with_last_page(ino, |page| {
-            page.lowered.iter().position(|own| *own == size).map(|at| page.lowered.swap_remove(at))
-        });
+        kernel.with_last_page(ino, |page| page.end_lowering(size));
+        if !tail.is_empty() {
+            kernel.invalidate_pages(ino, tail).await;
+        }
     }
 }
 
@@ -97,11 +98,8 @@ impl KernelCache {
     /// To be called before programs learn this size. The caller may be what keeps the page locked, so the wait is
     /// limited. If the kernel zeroes known bytes after that, the file keeps them and its next sync fails.
     pub(super) async fn outwait_lowerings(&self, ino: u64, size: u64) {
-        let is_pending = || {
-            self.with_last_page(ino, |page| page.is_stored_into && page.lowered.iter().any(|own| *own < size))
-        };
         let ended = async {
-            while is_pending() == Some(true) {
+            while self.with_last_page(ino, |page| page.awaits_lowering(size)) == Some(true) {
                 sleep(RETRY_PAUSE).await;
             }
         };

@@ -45,6 +45,7 @@ pub struct Extension {
 pub(super) struct DropStart {
     fills: u64,
     raised: u64,
+    zeroings: u64,
 }
 
 #[derive(Default)]
@@ -64,7 +65,9 @@ pub struct LastPage {
     suspects: RangeSet<u64>,
     /// The sizes in lowering replies whose callers may still zero the rest of the page.
     pub(super) lowered: Vec<u64>,
-    /// Each of those has a receiver, unless its caller is known to wait for something other than the page.
+    /// How often bytes have become suspect because of those. A drop that began earlier does not clear them.
+    zeroings: u64,
+    /// Each lowering has a receiver, unless its caller is known to wait for something other than the page.
     pub(super) awaited_lowerings: watch::Sender<()>,
     /// Beyond this, the file has grown only by zeros.
     data_end: u64,
@@ -143,6 +146,28 @@ impl LastPage {
         self.data_end = self.data_end.min(size);
     }
 
+    /// Suspects the bytes that the callers of lowering replies may have zeroed so far.
+    pub(super) fn suspect_lowered(&mut self) {
+        let known = 0..self.data_end.max(self.raised);
+        let tails = self.lowered.iter().map(|size| overlap(&tail_after(*size), &known));
+        for bytes in tails.filter(|bytes| !bytes.is_empty()) {
+            self.suspects.insert(bytes);
+            self.zeroings += 1;
+        }
+    }
+
+    /// The caller of a reply that has lowered the size has gone on. The next drop or fill undoes what it has zeroed.
+    pub(super) fn end_lowering(&mut self, size: u64) {
+        self.suspect_lowered();
+        self.lowered.iter().position(|own| *own == size).map(|at| self.lowered.swap_remove(at));
+    }
+
+    /// Whether programs should learn this size only after a lowering has ended.
+    pub(super) fn awaits_lowering(&self, size: u64) -> bool {
+        (self.is_stored_into || self.suspects.overlaps(&(0..size)))
+            && self.lowered.iter().any(|own| *own < size)
+    }
+
     /// To be called before the reply to a truncation or an allocation.
     pub(super) fn note_resized(&mut self, size: u64) {
         self.note_told(size);
@@ -209,7 +234,7 @@ impl LastPage {
     }
 
     pub(super) fn begin_drop(&self) -> DropStart {
-        DropStart { fills: self.fills, raised: self.raised }
+        DropStart { fills: self.fills, raised: self.raised, zeroings: self.zeroings }
     }
 
     /// After an invalidation of `range`.
@@ -220,7 +245,9 @@ impl LastPage {
         } else if self.may_be_valid(range) {
             return;
         }
-        self.clear(overlap(&pages_of(range), &(0..start.raised.min(self.raised))));
+        if start.zeroings == self.zeroings {
+            self.clear(overlap(&pages_of(range), &(0..start.raised.min(self.raised))));
+        }
     }
 
     /// Returns the suspect parts of `range`, and bytes that the write-back has zeroed although programs know them.
@@ -344,6 +371,26 @@ mod tests {
         assert_eq!(page.doubtful_bytes(100, 99, b"ab\0"), Some(1..3));
         assert_eq!(page.doubtful_bytes(100, 99, b"\0bc"), None);
         assert_eq!(page.doubtful_bytes(100, page_bytes(), b"\0"), None);
+    }
+
+    #[test]
+    fn a_lowering_ends_with_the_first_drop_or_fill_after_its_caller_has_gone_on() {
+        let suspects = |page: &mut LastPage| page.note_write_back(&(0..200)).0.ranges;
+        for is_filled in [false, true] {
+            let mut page = LastPage { lowered: vec![100], ..LastPage::default() };
+            page.note_told(200);
+            page.note_fill(&pages_of(&NEW), 200);
+            assert_eq!(suspects(&mut page), [NEW]);
+            let early = page.begin_drop();
+            page.end_lowering(100);
+            page.note_drop(&NEW, early);
+            assert_eq!(suspects(&mut page), [NEW]);
+            match is_filled {
+                true => page.note_fill(&pages_of(&NEW), 200),
+                false => page.note_drop(&NEW, page.begin_drop()),
+            }
+            assert_eq!(suspects(&mut page), []);
+        }
     }
 
     #[test]

@@ -64,6 +64,9 @@ impl KernelCache {
             let bound = file.size_bound();
             file.note_write(end, is_paged);
             file.last_page.note_data(bound, end);
+            if is_paged {
+                file.last_page.suspect_lowered();
+            }
             let tails = file.last_page.suspects_in(&(0..end));
             if tails.is_empty() {
                 file.last_page.note_told(end);
@@ -82,13 +85,11 @@ impl KernelCache {
         end: u64,
         is_paged: bool,
     ) -> bool {
+        self.outwait_lowerings(ino, end).await;
         let mut is_dropped = false;
         for SuspectTail(tail) in tails {
             // A paged write keeps its last page locked unless that is valid, and unlocks it before it raises the size.
             let may_be_locked = is_paged && end <= tail.end.next_multiple_of(page_bytes());
-            if !may_be_locked {
-                self.outwait_lowerings(ino, tail.end).await;
-            }
             is_dropped = self.outgrow_page(ino, tail, may_be_locked).await;
         }
         self.with_last_page(ino, |page| {

@@ -152,6 +152,33 @@ fn a_zero_that_is_stored_into_a_new_record_stays_from_the_first_write_back_on() 
     assert_eq!(ran.out, "0\n", "{ran:?}");
 }
 
+/// One step after the other: node 2 shortens a mapped file, and this node extends it again and stores a zero into the
+/// new bytes. Every second mapping has stored before. Prints the different ends that node 2 then reads.
+const ZERO_AFTER_A_TRUNCATION: &str = r#"
+import mmap, os, subprocess
+ends = set()
+for number in range(8):
+    name = f"/ssi/f{number}"
+    file = os.open(name, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+    os.write(file, b"a" * 50_100)
+    pages = mmap.mmap(file, 0)
+    if number % 2:
+        pages[49_990] = 1
+    subprocess.run(["onnode", "2", "truncate", "-s", "50000", name], check=True)
+    os.fstat(file)
+    os.pwrite(file, b"xxxx", 50_000)
+    pages[50_003] = 0
+    os.fsync(file)
+    ends.add(subprocess.check_output(["onnode", "2", "tail", "-c5", name]).hex())
+print(*ends)
+"#;
+
+#[test]
+fn a_zero_stays_that_is_stored_just_after_another_nodes_truncation() {
+    let ran = cluster!(2).on(1, &["python3", "-c", ZERO_AFTER_A_TRUNCATION]);
+    assert_eq!((ran.code, &*ran.out), (0, "6178787800\n"), "{ran:?}");
+}
+
 /// Each kind of call adds records on the mapped descriptor, while a thread has the last page written back. Some records
 /// are zeros, and some take several requests; only such an append may fail. Prints the calls whose file is wrong.
 const RECORDS_OF_EACH_CALL: &str = r#"
