@@ -29,7 +29,7 @@ pub struct KernelCache {
     state: Arc<Mutex<CacheState>>,
     pub(super) notifier: fuse::Notifier,
     background: queued_pages::BackgroundRequests,
-    /// The files whose pages the last daemon held under EX, until their first write.
+    /// The files of which the last daemon may have left writable pages, until their first write.
     inherited: Mutex<HashSet<u64>>,
     locked_pages: locked_pages::LockedPages,
     paged_files: Mutex<HashMap<u64, growth::PagedFile>>,

@@ -15,7 +15,7 @@ use crate::namespace::{Batch, put_or_remove};
 use crate::rpc::{MetaReply, MetadataRow};
 use base::limits::shrinkable;
 use prost::Message;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
@@ -65,6 +65,9 @@ pub struct Record {
     /// By directory, the nanosecond until which the kernel may have names that no lock covers.
     #[prost(btree_map = "uint64, uint64", tag = "13")]
     pub unlocked_names: BTreeMap<u64, u64>,
+    /// By inode number, whether an open file has shown a sign of stores through a mapping.
+    #[prost(btree_map = "uint64, bool", tag = "14")]
+    pub stored_into: BTreeMap<u64, bool>,
     #[prost(message, optional, boxed, tag = "20")]
     pub jobs: Option<Box<JobTable>>,
     #[prost(message, optional, boxed, tag = "21")]
@@ -162,6 +165,7 @@ pub struct ReplayedState {
     pub gateways: GatewayTable,
     pub unlocked_names: BTreeMap<u64, u64>,
     pub times: BTreeMap<u64, PendingTime>,
+    pub stored_into: BTreeSet<u64>,
 }
 
 impl ReplayedState {
@@ -191,6 +195,9 @@ impl ReplayedState {
         }
         for (ino, pending) in record.times {
             put_or_remove(&mut self.times, ino, pending.handle.is_some().then_some(pending));
+        }
+        for (ino, is_stored_into) in record.stored_into {
+            _ = if is_stored_into { self.stored_into.insert(ino) } else { self.stored_into.remove(&ino) };
         }
         for (table, changes) in
             [(&mut self.page_locks, record.page_locks), (&mut self.failures, record.failures)]
@@ -231,6 +238,7 @@ impl ReplayedState {
                 merged_failures: self.merged_failures,
                 unlocked_names: self.unlocked_names.clone(),
                 times: self.times.clone(),
+                stored_into: self.stored_into.iter().map(|ino| (*ino, true)).collect(),
                 jobs: Some(self.jobs.clone().into()),
                 gateways: Some(self.gateways.clone().into()),
                 unsynced: self
@@ -316,6 +324,13 @@ impl Log {
         self.set_word(0, (self.half as u64) << 63 | self.length as u64);
     }
 
+    /// Logs whether a mapping stores into the file, if that has changed.
+    pub fn set_stored_into(&mut self, ino: u64, is_stored_into: bool) {
+        if self.contents.stored_into.contains(&ino) != is_stored_into {
+            self.append(Record { stored_into: [(ino, is_stored_into)].into(), ..Record::default() });
+        }
+    }
+
     /// Logs the change that `edit` fills in, if it does.
     pub fn change_jobs(&mut self, edit: impl FnOnce(&JobTable, &mut JobTable)) {
         let mut change = JobTable::default();
@@ -389,6 +404,7 @@ mod tests {
                 let mut record = Record { flush_started: kind == 0, flush_ended: kind == 1, ..Record::default() };
                 record.rows.extend((kind > 3).then(|| MetadataRow { key: vec![key], value: value.map(|byte| vec![byte]) }));
                 record.page_locks.extend((kind == 2).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
+                record.stored_into.extend((kind == 4).then_some((u64::from(key), value.is_some())));
                 record.failures.extend((kind == 3).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
                 record.unsynced.extend((kind == 2).then_some(UnsyncedObject { ino: key.into(), stripe: 0, losses: value.map(u64::from) }));
                 let locks = value.map(|count| FileLocksRecord { granted: vec![FileLock::default(); usize::from(count % 3)] });

@@ -125,8 +125,10 @@ impl RequestTask {
         }
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset + length));
-        if let Some(cache) = client.cache().filter(|_| !is_paged) {
-            self.requester().note_written_size(cache, offset + length, false).await;
+        match client.cache() {
+            Some(cache) if is_paged => cache.kernel.note_no_paged_write(ino),
+            Some(cache) => _ = self.requester().note_written_size(cache, offset + length, false).await,
+            None => {}
         }
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {

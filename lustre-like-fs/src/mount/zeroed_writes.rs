@@ -102,7 +102,7 @@ fn size_before(written: &Range<u64>, size: Option<u64>, is_repeated: bool) -> u6
 }
 
 impl Requester<'_> {
-    /// A new daemon knows neither a file's size in the kernel, nor whether a mapping stores into it. To be called
+    /// A new daemon knows neither a file's size in the kernel, nor whether its last page is valid. To be called
     /// before a write waits for anything.
     pub(super) fn protect_inherited_page(&self, handle: u64, written: &Range<u64>) {
         let ino = self.header.nodeid;
@@ -113,7 +113,7 @@ impl Requester<'_> {
         let is_repeated = self.cache_unless_repeated().is_none();
         let size = size_before(written, held.map(|(_, stat)| stat.stx_size), is_repeated);
         cache.kernel.note_paged_reader(ino, handle, None);
-        cache.kernel.presume_stores(ino, size, is_repeated.then_some(written));
+        cache.kernel.inherit_last_page(ino, size, is_repeated.then_some(written));
     }
 
     /// The part of a paged write's `data` that the kernel may have zeroed.

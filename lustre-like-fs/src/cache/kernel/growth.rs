@@ -187,6 +187,9 @@ impl PagedFile {
 
 impl KernelCache {
     pub(super) fn note_for_paged_files(&self, ino: u64, operation: &Operation) {
+        if let Operation::Fsync { .. } | Operation::Fallocate { .. } | Operation::SetAttr(_) = operation {
+            self.note_no_paged_write(ino);
+        }
         match *operation {
             Operation::Release { fh, .. } => self.release_paged_reader(ino, fh),
             Operation::Fallocate { offset, length, mode, .. }
@@ -243,6 +246,11 @@ impl KernelCache {
             .is_some_and(|file| file.readers.remove(&handle).is_some() && file.readers.is_empty())
         {
             files.remove(&ino);
+            drop(files);
+            // The descriptors that were opened under the last daemon are not all known.
+            if !self.inherited.lock().contains(&ino) {
+                self.state().log.set_stored_into(ino, false);
+            }
         }
     }
 

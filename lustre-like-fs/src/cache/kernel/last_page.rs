@@ -51,15 +51,13 @@ pub(super) struct DropStart {
 #[derive(Default)]
 pub struct LastPage {
     pub(super) is_stored_into: bool,
-    /// That is only presumed, until one write has been protected.
-    pub(super) is_presumed: bool,
     /// The file ended here in a page that the kernel may have. In doubt, this stays.
     valid_until: Option<u64>,
     /// Of the last page.
     fills: u64,
     /// From the count of a last page's write-backs that have ended, to that of all.
     pub(super) write_backs: Range<u64>,
-    /// One of them may have begun since a write last asked for that.
+    /// One of them may have begun since the kernel has copied a write's bytes into the page.
     pub(super) is_written_back: bool,
     /// No range spans two pages.
     suspects: RangeSet<u64>,
@@ -86,18 +84,12 @@ impl LastPage {
         self.suspect(bound.max(self.told));
     }
 
-    pub(super) fn note_stores(&mut self) {
-        (self.is_stored_into, self.is_presumed) = (true, false);
-    }
-
-    /// The last daemon may have left a page that ends at `size`, and may have seen stores into it.
-    pub(super) fn presume_stores(&mut self, size: u64) {
-        self.is_presumed |= !std::mem::replace(&mut self.is_stored_into, true);
-        (self.valid_until, self.is_written_back) = (Some(size), true);
-    }
-
-    pub(super) fn end_presumption(&mut self) {
-        self.is_stored_into &= !std::mem::take(&mut self.is_presumed);
+    /// The last daemon may have left a page that ends at `size`. If it has seen stores, it may have answered a
+    /// write-back of that page.
+    pub(super) fn inherit(&mut self, size: u64, is_stored_into: bool) {
+        self.valid_until = Some(size);
+        self.is_stored_into |= is_stored_into;
+        self.is_written_back |= is_stored_into;
     }
 
     /// Other requests may find this size before the reply to the one that makes it.
@@ -209,7 +201,8 @@ impl LastPage {
     /// there is a sign of stores, only a part without any other byte counts, so that binary records cost nothing.
     pub(super) fn doubtful_bytes(&self, bound: u64, offset: u64, data: &[u8]) -> Option<Range<usize>> {
         let tail = overlap(&tail_after(bound), &(offset..offset + data.len() as u64));
-        if tail.is_empty() || !self.may_be_valid(&tail) {
+        // The write-back may have been that of a drop, which has ended before the request arrived.
+        if tail.is_empty() || !(self.may_be_valid(&tail) || self.is_written_back) {
             return None;
         }
         let part = (tail.start - offset) as usize..(tail.end - offset) as usize;
@@ -252,7 +245,7 @@ impl LastPage {
 
     /// Returns the suspect parts of `range`, and bytes that the write-back has zeroed although programs know them.
     pub(super) fn note_write_back(&mut self, range: &Range<u64>) -> (SuspectBytes, Option<Range<u64>>) {
-        self.note_stores();
+        self.is_stored_into = true;
         if !tail_after(range.end).is_empty() {
             self.valid_until = self.valid_until.max(Some(range.end));
         }
@@ -371,6 +364,16 @@ mod tests {
         assert_eq!(page.doubtful_bytes(100, 99, b"ab\0"), Some(1..3));
         assert_eq!(page.doubtful_bytes(100, 99, b"\0bc"), None);
         assert_eq!(page.doubtful_bytes(100, page_bytes(), b"\0"), None);
+    }
+
+    #[test]
+    fn they_stay_doubtful_if_a_drop_has_written_the_page_back() {
+        let mut page = LastPage::default();
+        page.note_fill(&pages_of(&NEW), 100);
+        let start = page.begin_drop();
+        page.note_write_back(&(0..100));
+        page.note_drop(&NEW, start);
+        assert_eq!(page.doubtful_bytes(100, 100, b"\0\0"), Some(0..2));
     }
 
     #[test]

@@ -25,12 +25,14 @@ impl KernelCache {
 
     /// Whether the file's writes are protected already.
     pub fn is_stored_into(&self, ino: u64) -> bool {
-        self.with_last_page(ino, |page| page.is_stored_into && !page.is_presumed) == Some(true)
+        self.with_last_page(ino, |page| page.is_stored_into) == Some(true)
     }
 
     /// Protects the writes of a file that a program may store into, before its first write-back shows that.
     pub fn expect_stores(&self, ino: u64) {
-        self.with_last_page(ino, LastPage::note_stores);
+        if self.with_last_page(ino, |page| page.is_stored_into = true).is_some() {
+            self.state().log.set_stored_into(ino, true);
+        }
     }
 
     /// True once for each file of which the last daemon may have left writable pages.
@@ -38,13 +40,14 @@ impl KernelCache {
         self.inherited.lock().remove(&ino)
     }
 
-    /// Protects the next write that extends such a file. Its size in the kernel is `size`, or was before the last
-    /// daemon began the `repeated` write.
-    pub fn presume_stores(&self, ino: u64, size: u64, repeated: Option<&Range<u64>>) {
+    /// Takes over such a file's last page. Its size in the kernel is `size`, or was before the last daemon began the
+    /// `repeated` write.
+    pub fn inherit_last_page(&self, ino: u64, size: u64, repeated: Option<&Range<u64>>) {
+        let is_stored_into = self.state().log.contents.stored_into.contains(&ino);
         self.with_paged_file(ino, |file| {
             file.note_size(size);
             file.note_padding(size);
-            file.last_page.presume_stores(size);
+            file.last_page.inherit(size, is_stored_into);
             // The size may have been raised already, so a write-back can bring the zeros at any time.
             repeated.inspect(|written| file.last_page.note_data(size, written.end));
         });
@@ -55,6 +58,11 @@ impl KernelCache {
     pub async fn may_have_zeroed(self: &Arc<Self>, ino: u64, tail: Range<u64>) -> bool {
         self.drop_unless_locked(ino, tail).await;
         self.with_last_page(ino, |page| std::mem::take(&mut page.is_written_back)) == Some(true)
+    }
+
+    /// To be called while a request holds the inode's lock in the kernel. No earlier write-back can zero a later write.
+    pub fn note_no_paged_write(&self, ino: u64) {
+        self.with_last_page(ino, |page| page.is_written_back = false);
     }
 
     /// Records a write that ends at `end`, before its reply. Pass the result to [`KernelCache::outgrow`], unless it is
@@ -92,10 +100,7 @@ impl KernelCache {
             let may_be_locked = is_paged && end <= tail.end.next_multiple_of(page_bytes());
             is_dropped = self.outgrow_page(ino, tail, may_be_locked).await;
         }
-        self.with_last_page(ino, |page| {
-            page.note_told(end);
-            page.end_presumption();
-        });
+        self.with_last_page(ino, |page| page.note_told(end));
         is_dropped
     }
 
@@ -173,6 +178,7 @@ impl KernelCache {
 
     /// Records a write-back of `range`. Returns the parts of it whose zeros must not be stored.
     pub fn note_write_back(self: &Arc<Self>, ino: u64, range: &Range<u64>) -> SuspectBytes {
+        self.expect_stores(ino);
         let (suspects, zeroed) =
             self.with_last_page(ino, |page| page.note_write_back(range)).unwrap_or_default();
         zeroed.into_iter().for_each(|tail| drop(self.spawn_drop(ino, tail)));

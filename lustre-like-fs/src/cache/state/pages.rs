@@ -169,6 +169,7 @@ impl CacheState {
         if !self.inodes.contains(ino) {
             self.regained_pages.forget(ino);
             self.read_turns.remove(&ino);
+            self.log.set_stored_into(ino, false);
         }
     }
 

@@ -29,7 +29,8 @@ impl InheritedLocks {
 impl CacheState {
     /// Before the takeover: the files of which the last daemon may have left writable pages.
     pub fn inherited_writable_pages(&self) -> impl Iterator<Item = u64> {
-        self.log.contents.page_locks.iter().filter(|(_, mode)| **mode == Mode::EX as u32).map(|(ino, _)| *ino)
+        let locked = self.log.contents.page_locks.iter().filter(|(_, mode)| **mode == Mode::EX as u32);
+        locked.map(|(ino, _)| ino).chain(&self.log.contents.stored_into).copied()
     }
 
     pub fn inherited_locks(&self, writes: &[BufferedRange]) -> InheritedLocks {

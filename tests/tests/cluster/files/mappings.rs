@@ -257,7 +257,27 @@ fn a_sendfile_of_zeros_is_interrupted_only_once_and_only_after_a_store_into_its_
     python.ok("m.__setitem__(0, 97)");
     let calls = python.eval(&format!("{send}, errno.errorcode.get(ctypes.get_errno()), {send}"));
     assert_eq!(calls, "(-1, 'EINTR', 2)");
-    assert_eq!(python.eval("os.pread(f, 99, 0).hex()"), "6178787800000000");
+    assert_eq!(python.eval(&format!("m.__setitem__(0, 98), m.flush(), {send}")), "(None, None, 2)");
+    assert_eq!(python.eval("os.pread(f, 99, 0).hex()"), "62787878000000000000");
+    python.eval("m.__setitem__(0, 99), m.close(), os.ftruncate(f, 99_999), os.lseek(f, 0, os.SEEK_END)");
+    assert_eq!(python.eval(send), "2");
+}
+
+#[test]
+fn after_a_restart_such_a_call_is_interrupted_only_if_a_mapping_has_stored_into_its_file() {
+    let cluster = cluster!(1);
+    cluster.ok(1, "printf xxxx | tee /ssi/f /ssi/read /ssi/closed");
+    let mut python = Python::on(&cluster, 1, "f");
+    python.eval("(ctypes := __import__('ctypes')), (libc := ctypes.CDLL(None))");
+    python.eval("os.write(zeros := os.memfd_create('zeros'), bytes(99)), os.lseek(zeros, 0, os.SEEK_SET)");
+    python.eval("os.read(read := os.open('/ssi/read', os.O_RDWR), 9)");
+    python.eval("os.read(closed := os.open('/ssi/closed', os.O_RDWR), 9), os.close(closed)");
+    python.eval("os.read(f, 9), (m := mmap.mmap(f, 0)).__setitem__(0, 97), m.flush()");
+    super::restart_daemon(&cluster, 1, "ssid-data");
+    python.eval("os.read(closed := os.open('/ssi/closed', os.O_RDWR), 9)");
+    let sent = "[libc.sendfile(file, zeros, None, ctypes.c_size_t(2)) for file in (read, closed, f, f)]";
+    assert_eq!(python.eval(sent), "[2, 2, -1, 2]");
+    assert_eq!(python.eval("os.pread(f, 99, 0).hex()"), "617878780000");
 }
 
 /// Adds records with the flags `argv[1]` until /dev/shm/stop exists, while a thread has the last page written back.
