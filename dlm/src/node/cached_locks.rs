@@ -305,6 +305,11 @@ impl Node {
 
     /// Releases an unexpected grant, caused by a request sent twice around a view change.
     fn release_unexpected(&mut self, from: NodeId, key: Key, lock: LockId) {
+        // This run has requested nothing before it has settled, so a master of an older release is replying to the
+        // previous run. A client may be reclaiming that lock; otherwise `Settled` purges it.
+        if !self.is_settled() {
+            return;
+        }
         let floor = self.users.last_token();
         self.send(
             from,

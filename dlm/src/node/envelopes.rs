@@ -21,6 +21,27 @@ impl Node {
         }
     }
 
+    /// Discards the unsent messages, from the effect at index `first` on, that concern the locks and requests of the
+    /// `ended` nodes' previous incarnations. A restarted daemon would get them, and take their tags and lock ids for
+    /// its own.
+    pub(super) fn discard_replies(&mut self, first: usize, ended: &[NodeId]) {
+        let is_stale = |effect: &mut Effect| {
+            let Effect::Send { to, envelope } = effect else { return false };
+            ended.contains(to)
+                && matches!(
+                    envelope.message,
+                    Message::Queued { .. }
+                        | Message::Granted { .. }
+                        | Message::Denied { .. }
+                        | Message::NotMaster { .. }
+                        | Message::Callback { .. }
+                        | Message::Fetch { .. }
+                        | Message::Moved { .. }
+                )
+        };
+        self.out.extract_if(first.., is_stale).for_each(drop);
+    }
+
     pub(super) fn receive(&mut self, envelope: Envelope) {
         if envelope.era > self.cluster.era() {
             self.early.push(envelope);

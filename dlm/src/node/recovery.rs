@@ -79,14 +79,16 @@ impl Node {
         let last_era = self.cluster.era();
         self.track_down_nodes(&members);
         if let Some(ended) = self.cluster.change(epoch, live) {
+            let first_effect = self.out.len();
             self.abort_moves();
             self.enter_era(epoch);
             self.mark_lost_transfers(&ended);
             self.forget_masters(&ended);
-            for node in ended {
+            for &node in &ended {
                 let state = members.iter().find(|member| member.node == node).map(|member| member.state);
                 self.node_ended(node, state);
             }
+            self.discard_replies(first_effect, &ended);
             self.renew_directory(epoch);
             self.retry_tree_releases();
             self.send_reports(last_era);

@@ -21,7 +21,7 @@ use super::Node;
 use super::master::MasterResource;
 use super::master::TransferTarget;
 use super::request_counts::RequestCounts;
-use crate::event::{Event, LockId, Unlock};
+use crate::event::{Event, LockId, PurgeCause, Unlock};
 use crate::flags::Flags;
 use crate::message::{Key, LockRelease, LockReport, Message, ScopedLockIdUpdate, ScopedLockReport};
 use crate::resource::ValueBlock;
@@ -298,7 +298,17 @@ impl Node {
         }
         for node in nodes {
             let (tokens, scoped) = (tokens.remove(node), scoped.remove(node));
-            self.send_moved(*node, root, tokens.unwrap_or_default(), scoped.unwrap_or_default());
+            if !self.has_restarted_since(*node, era) {
+                self.send_moved(*node, root, tokens.unwrap_or_default(), scoped.unwrap_or_default());
+                continue;
+            }
+            // The new run would release ids that it does not know, although a client may yet reclaim those locks. So
+            // it gets none, and the scoped locks, which ended with the previous run, are purged here.
+            for ScopedLockIdUpdate { at_master, .. } in scoped.unwrap_or_default() {
+                if let Some(owner) = self.master_table.owner_of(at_master) {
+                    self.apply_at_master(Event::Gone(PurgeCause::Lock(owner, at_master)));
+                }
+            }
         }
         self.send_took(root);
         // A holder may have died since the resource tree was sent.

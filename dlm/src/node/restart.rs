@@ -185,10 +185,15 @@ impl Node {
         }
     }
 
+    /// True if the node's daemon restarted in an era after `era`.
+    pub(super) fn has_restarted_since(&self, node: NodeId, era: Epoch) -> bool {
+        self.restart.restarted.get(&node) > Some(&era)
+    }
+
     /// Freezes the locks in a resource tree sent in `era` whose holders have restarted since.
     pub(super) fn freeze_transferred(&mut self, key: Key, era: Epoch) {
         let Some(resource) = self.master_resources.get(&key) else { return };
-        let followed = resource.holders.keys().filter(|node| self.restart.restarted.get(node) > Some(&era));
+        let followed = resource.holders.keys().filter(|node| self.has_restarted_since(**node, era));
         for node in followed.copied().collect::<Vec<_>>() {
             self.freeze_node_lock(key, node);
             if !self.restart.unsettled.contains(&node) {

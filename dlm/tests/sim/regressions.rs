@@ -6,6 +6,7 @@ mod callbacks;
 mod manual_cluster;
 mod missed_views;
 mod moves;
+mod restarts;
 mod scoped;
 mod stale_requests;
 

@@ -82,6 +82,12 @@ fn a_reader_is_served_when_its_writers_frozen_lock_is_replaced() {
     check_seed(417_233_452, SimConfig::default());
 }
 
+/// At this seed a master aborts a move and grants a conversion, in the view that tells it of the requester's restart.
+#[test]
+fn a_restarted_daemon_keeps_a_lock_whose_conversion_its_predecessor_requested() {
+    check_seed(613_400_244, SimConfig::default());
+}
+
 /// The oracles detect bugs between membership and locks that are injected by misconfiguring correct code.
 #[test]
 fn canaries_are_heard() {

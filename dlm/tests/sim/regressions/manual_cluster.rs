@@ -18,6 +18,8 @@ pub struct ManualCluster {
     /// The dead nodes. Views show them as DOWN if `is_unfenced` is set, else as FENCED.
     down: BTreeSet<NodeId>,
     pub is_unfenced: bool,
+    /// The settings of each node's current run.
+    configs: BTreeMap<NodeId, Config>,
     pub channels: BTreeMap<(NodeId, NodeId), VecDeque<Envelope>>,
     pub effects: Vec<UserEffect>,
     epoch: u64,
@@ -36,7 +38,7 @@ impl ManualCluster {
 
     /// As `new`, with `set` adjusting each node's settings.
     pub fn with(canary: CanaryBug, set: impl Fn(&mut Config)) -> ManualCluster {
-        let node = |number: u32| {
+        let config = |number: u32| {
             let mut config = Config {
                 node: NodeId(number),
                 life: Incarnation(1),
@@ -48,12 +50,17 @@ impl ManualCluster {
                 remaster: RemasterPolicy::default(),
             };
             set(&mut config);
-            let mut node = Node::new(config).unwrap();
+            (NodeId(number), config)
+        };
+        let configs: BTreeMap<NodeId, Config> = (1..=3).map(config).collect();
+        let node = |config: &Config| {
+            let mut node = Node::new(config.clone()).unwrap();
             node.inject(canary);
-            (NodeId(number), node)
+            (config.node, node)
         };
         let mut stage = ManualCluster {
-            nodes: (1..=3).map(node).collect(),
+            nodes: configs.values().map(node).collect(),
+            configs,
             down: BTreeSet::new(),
             is_unfenced: false,
             channels: BTreeMap::new(),
@@ -82,7 +89,7 @@ impl ManualCluster {
                 true => MemberState::Fenced,
                 false => MemberState::Alive,
             };
-            Member { node, life: Incarnation(1), state, speaks: 0 }
+            Member { node, life: self.configs[&node].life, state, speaks: 0 }
         };
         let members = (1..=3).map(member).collect();
         self.apply(node, Event::View { epoch: Epoch(self.epoch), members });
@@ -92,6 +99,16 @@ impl ManualCluster {
     pub fn dies(&mut self, node: NodeId, is_heard: bool) {
         self.down.insert(node);
         self.channels.retain(|(from, to), _| *to != node && (is_heard || *from != node));
+    }
+
+    /// Replaces a node's daemon by its next run, which waits for reclaims. Messages from and to the old run are lost.
+    pub fn restarts(&mut self, node: NodeId) {
+        let config = self.configs.get_mut(&node).unwrap();
+        config.life = Incarnation(config.life.0 + 1);
+        let mut next = Node::new(config.clone()).unwrap();
+        next.resume();
+        self.nodes.insert(node, next);
+        self.channels.retain(|(from, to), _| *from != node && *to != node);
     }
 
     pub fn apply(&mut self, node: NodeId, event: Event) {

@@ -7,7 +7,7 @@ use crate::node::RemasterPolicy;
 use crate::sim::users::GUARDED;
 
 /// A cluster that remasters after a few requests and caches no idle locks.
-fn eager_remastering() -> ManualCluster {
+pub(super) fn eager_remastering() -> ManualCluster {
     ManualCluster::with(CanaryBug::None, |config| {
         config.tokens_idle_max = 0;
         let (halved, watched, rests) = (Duration::from_secs(1), Duration::ZERO, Duration::from_secs(1));
@@ -22,7 +22,7 @@ fn is_moving(stage: &ManualCluster) -> bool {
 }
 
 /// Node 2 repeatedly locks a tree that node 3 masters, until a move starts.
-fn begin_to_move(stage: &mut ManualCluster, key: Key) {
+pub(super) fn begin_to_move(stage: &mut ManualCluster, key: Key) {
     for _ in 0..20 {
         let tag = stage.request(TWO, key, Mode::CR);
         stage.settle_until(is_moving);

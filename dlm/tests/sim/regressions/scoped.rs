@@ -7,12 +7,26 @@ use crate::Refusal;
 
 impl ManualCluster {
     /// Requests a scoped lock.
-    fn request_part(&mut self, node: NodeId, key: Key, mode: Mode, scope: Scope) -> u64 {
+    pub(super) fn request_part(&mut self, node: NodeId, key: Key, mode: Mode, scope: Scope) -> u64 {
         self.request_part_in(Transaction(0), node, key, mode, scope)
     }
 
     /// Requests a scoped lock for a transaction.
     fn request_part_in(
+        &mut self,
+        transaction: Transaction,
+        node: NodeId,
+        key: Key,
+        mode: Mode,
+        scope: Scope,
+    ) -> u64 {
+        let tag = self.submit_part(transaction, node, key, mode, scope);
+        self.settle();
+        tag
+    }
+
+    /// As `request_part_in`, but delivers no message.
+    pub(super) fn submit_part(
         &mut self,
         transaction: Transaction,
         node: NodeId,
@@ -39,7 +53,6 @@ impl ManualCluster {
                 deadline,
             })),
         );
-        self.settle();
         tag
     }
 
