@@ -88,6 +88,10 @@ impl Node {
                 let state = members.iter().find(|member| member.node == node).map(|member| member.state);
                 self.node_ended(node, state);
             }
+            // Not earlier, because a reader can start a move, which would wait for a dead holder.
+            for key in self.master_resources.keys_where(|_, resource| !resource.readers.is_empty()) {
+                self.release_readers(key);
+            }
             self.discard_replies(first_effect, &ended);
             self.renew_directory(epoch);
             self.retry_tree_releases();
@@ -134,9 +138,6 @@ impl Node {
         } else {
             self.forget_restarted(node);
             self.apply_at_master(Event::Gone(gone));
-        }
-        for key in self.master_resources.keys_where(|_, resource| !resource.readers.is_empty()) {
-            self.release_readers(key);
         }
     }
 

@@ -61,6 +61,15 @@ impl Node {
     /// If another node holds PW or EX, fetches the value block from it. Returns true if the request must wait for the fetch.
     pub(super) fn fetch_first(&mut self, from: NodeId, request: LockRequest) -> bool {
         let Some((writer, holder)) = self.writer_of(&request.key, from) else { return false };
+        if !self.cluster.is_live(writer) {
+            // A view may resume a request before it purges this lock, which would invalidate the value too late.
+            let (lockspace, name) = request.key.flat();
+            if let Some(value) = self.master_table.value(lockspace, name).filter(|value| value.is_valid) {
+                let lost = ValueBlock { serial: value.serial + 1, is_valid: false, ..value };
+                self.set_master_value(request.key, lost);
+            }
+            return false;
+        }
         self.last_fetch += 1;
         let number = self.last_fetch;
         if let Some(resource) = self.master_resources.get_mut(&request.key) {
@@ -73,13 +82,12 @@ impl Node {
         true
     }
 
-    /// The live PW or EX holder other than `besides`.
+    /// The PW or EX holder other than `besides`.
     fn writer_of(&self, key: &Key, besides: NodeId) -> Option<(NodeId, NodeLock)> {
         let holders = self.master_resources.get(key)?.holders.iter();
-        let mut writers = holders.filter(|(node, holder)| {
-            **node != besides && holder.mode.is_some_and(Mode::writes_value) && self.cluster.is_live(**node)
-        });
-        writers.next().map(|(node, holder)| (*node, *holder))
+        let writers =
+            holders.filter(|(node, holder)| **node != besides && holder.mode.is_some_and(Mode::writes_value));
+        writers.max_by_key(|(node, _)| self.cluster.is_live(**node)).map(|(node, holder)| (*node, *holder))
     }
 
     /// Replies to the master's `Fetch`.

@@ -175,6 +175,29 @@ fn a_try_beside_a_writer_reads_no_old_value() {
     assert!(stage.grant(goes_down).is_some());
 }
 
+/// Regression: the master resumed its readers after each of a view's dead nodes, when the writer still had its lock.
+#[test]
+fn a_reader_gets_no_old_value_if_its_writer_dies_together_with_another_node() {
+    for (writer, is_unfenced) in [(TWO, false), (THREE, false), (TWO, true), (THREE, true)] {
+        let mut stage = ManualCluster::new(CanaryBug::None);
+        stage.is_unfenced = is_unfenced;
+        let (key, first) = stage.tree(ONE, ONE);
+        stage.unlock(ONE, first.lock, 0);
+        let held = stage.lock(writer, key, Mode::PW);
+        stage.unlock(writer, held.lock, 7);
+        stage.lock(writer, key, Mode::PW);
+        [TWO, THREE].into_iter().for_each(|node| stage.dies(node, false));
+        let reads = stage.request(ONE, key, Mode::CR);
+        stage.settle();
+        assert_eq!(stage.grant(reads), None, "only the writer has the value");
+        stage.next_epoch();
+        stage.view(ONE);
+        stage.settle();
+        let grant = stage.grant(reads).expect("the writer is dead");
+        assert!(grant.status.value_not_valid, "{writer:?}, {is_unfenced}: {grant:?}");
+    }
+}
+
 fn wait(waiter: u64, blocker: u64) -> Edge {
     let actor = |holder| WaitForActor::Owner(Owner { node: TWO, holder });
     let held = Blocker::Grant { lock: LockId(blocker), token: blocker };

@@ -63,6 +63,25 @@ fn what_was_written_before_a_broken_move_is_read_after_it() {
     assert_eq!(grant.value.map(|(value, _)| value), Some(bytes(7)));
 }
 
+/// Regression: the abort resumed the reader before the dead writer was purged, and nobody was left to fetch from.
+#[test]
+fn a_reader_gets_no_old_value_if_its_writers_death_breaks_a_move() {
+    let mut stage = eager_remastering();
+    let (key, first) = stage.tree(THREE, THREE);
+    stage.unlock(THREE, first.lock, 0);
+    let writer = stage.lock(ONE, key, Mode::PW);
+    begin_to_move(&mut stage, key);
+    stage.convert(ONE, writer.lock, Mode::PW, 7);
+    stage.dies(ONE, false);
+    let reads = stage.request(THREE, key, Mode::CR);
+    stage.settle();
+    assert_eq!(stage.grant(reads), None, "nothing is granted while the tree moves");
+    stage.next_epoch();
+    [THREE, TWO].into_iter().for_each(|node| stage.view(node));
+    stage.settle();
+    assert!(stage.grant(reads).expect("the writer is dead").status.value_not_valid);
+}
+
 /// Regression: holders have no master during a move, and a callback is sent only once. After an abort the waiter starved behind
 /// later requests.
 #[test]
