@@ -1,5 +1,6 @@
 //! The client side: one FUSE mount, and the life of its requests.
 
+mod appends;
 mod call;
 pub mod caller;
 mod channel;
@@ -199,7 +200,7 @@ impl Mount {
 
     /// Runs a request to its end, but lets a caller go that is being killed.
     async fn attend(self: Arc<Self>, request: Request, inode: RemoteInode, interrupt: Arc<Notify>) {
-        let Request { mut header, operation, reply } = request;
+        let Request { mut header, mut operation, reply } = request;
         // Newer kernels name the process that has started a writeback. Its stores must arrive even if it is killed.
         if matches!(operation, Operation::Write { cached: true, .. }) {
             header.pid = 0;
@@ -210,7 +211,11 @@ impl Mount {
             self.interrupts.lock().remove(&header.unique);
             return reply.error(Errno::INTR);
         }
-        let message = Bytes::from_owner(reply.slot().clone());
+        let mut message = Bytes::from_owner(reply.slot().clone());
+        // A stream has no offsets, and its flags are shared with other processes.
+        if inode.node.is_none() && !self.lender.as_ref().is_some_and(|lender| lender.has_shared_offset) {
+            appends::honour_no_append(header.pid, &mut operation, &mut message).await;
+        }
         let call = Call::new(self.clone(), header, inode, message);
         let mut running = std::pin::pin!(async {
             let result = call.run(&operation).await;

@@ -1,7 +1,7 @@
 //! A program's writes, buffered or sent through, under the file's cache lock.
 
 use super::open::opened_by;
-use super::{ReplyResult, RequestTask};
+use super::{ReplyResult, RequestTask, processes};
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
 use crate::host::has_canary;
 use crate::model::{Error, FILE_BYTES_MAX};
@@ -20,23 +20,27 @@ impl RequestTask {
         handle: u64,
         offset: u64,
         mut data: Bytes,
-        flags: i32,
+        mut flags: i32,
         is_paged: bool,
     ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let range = offset..offset + data.len() as u64;
         let _paged = self.requester().note_paged_write(range.clone(), is_paged);
         self.requester().protect_inherited_page(handle, &range);
-        let begin_write = |data: &Bytes| {
+        let begin_write = |data: &Bytes, flags: i32| {
             self.mount.refills.begin_write(ino, offset, data.clone(), flags & libc::O_APPEND != 0)
         };
-        let mut unstored = (is_paged && !self.was_executed()).then(|| begin_write(&data));
+        let mut unstored = (is_paged && !self.was_executed()).then(|| begin_write(&data, flags));
+        if flags & libc::O_APPEND != 0 && self.declines_append(offset).await {
+            flags &= !libc::O_APPEND;
+            unstored = unstored.map(|_| begin_write(&data, flags));
+        }
         let mut restored = Ok(());
         if let Some(doubtful) = unstored.as_ref().and_then(|_| self.requester().doubtful_bytes(offset, &data))
         {
             restored = match Box::pin(self.requester().original_data(offset, &data, doubtful, flags)).await {
                 Ok(Some(original)) => {
-                    (unstored, data) = (Some(begin_write(&original)), original);
+                    (unstored, data) = (Some(begin_write(&original, flags)), original);
                     self.slot.replace_payload(&data)
                 }
                 result => result.map(drop),
@@ -145,6 +149,15 @@ impl RequestTask {
             reply.written(length as u32);
             drop(overshoot);
         }))
+    }
+
+    /// Whether a write at `offset` has `RWF_NOAPPEND`. Where that is the file's end, the flag changes nothing.
+    async fn declines_append(&self, offset: u64) -> bool {
+        let cache = self.client().cache().filter(|cache| cache.is_serving());
+        let size = cache.and_then(|cache| Some(cache.state().attributes(self.header.nodeid)?.size));
+        let Some(thread) = self.requester().thread().filter(|_| size != Some(offset)) else { return false };
+        let call = Box::pin(processes::system_call(&*self.mount.processes, thread)).await;
+        call.declines_append(&self.requester().directory_of(thread))
     }
 
     /// The last daemon's append may still run on its server, and need the revocation of the lock that this one takes.

@@ -81,12 +81,6 @@ impl WritePart {
     }
 }
 
-/// A request's flags do not show `RWF_APPEND`.
-fn asks_to_append(call: ThreadCall) -> bool {
-    matches!(call, ThreadCall::Known { number: libc::SYS_pwritev2, arguments: [.., flags] }
-        if flags & libc::RWF_APPEND as u64 != 0)
-}
-
 /// Whether `received` is `original`, except that some bytes have become zeros.
 fn is_zeroed(received: &[u8], original: &[u8]) -> bool {
     received != original && received.iter().zip(original).all(|(now, before)| *now == 0 || now == before)
@@ -135,7 +129,7 @@ impl Requester<'_> {
         let (ino, _parked) = (self.header.nodeid, self.pending.park());
         let Some(thread) = self.thread() else { return Ok(None) };
         let call = processes::system_call(&**self.processes, thread).await;
-        let is_append = flags & libc::O_APPEND != 0 || asks_to_append(call);
+        let is_append = flags & libc::O_APPEND != 0 || call.has_write_flag(libc::RWF_APPEND);
         let part = WritePart { ino, range: offset..offset + data.len() as u64, is_append };
         let (task, at, received) =
             (self.directory_of(thread), doubtful.start, data[doubtful.clone()].to_vec());

@@ -1,5 +1,6 @@
 //! One filesystem at one path: every node sees the same files at once, and what was fsynced stays.
 
+pub mod append_flags;
 pub mod async_writes;
 mod backup;
 mod cache;

@@ -1,7 +1,7 @@
 //! An export behaves like one local disk.
 
 use super::{Disk, Program, export_directory, refused};
-use crate::files::{async_writes, history, restart_daemon};
+use crate::files::{append_flags, async_writes, history, restart_daemon};
 use ssi_tests::scaled;
 
 #[test]
@@ -10,6 +10,13 @@ fn a_failed_asynchronous_write_keeps_the_size_that_the_owner_has_set() {
     // Unlike a tmpfs, ext4 has a largest file.
     let _disk = Disk::export(&cluster, "2");
     async_writes::check(&cluster, "failures", "/exported/f");
+}
+
+#[test]
+fn a_write_that_declines_to_append_lands_at_its_offset() {
+    let cluster = root_cluster!(2);
+    export_directory(&cluster);
+    append_flags::check(&cluster, "/exported/f");
 }
 
 #[test]
