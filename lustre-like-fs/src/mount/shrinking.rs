@@ -10,6 +10,7 @@
 
 use super::Requester;
 use super::io_calls::READS;
+use super::mapped_buffers::may_be_reading;
 use super::processes::{self, Holding};
 use crate::cache::{AppendPause, Appends, Cache};
 use crate::model::Error;
@@ -28,9 +29,6 @@ use tokio::task::JoinHandle;
 const ATTEMPTS_MAX: u64 = 250;
 /// A child can wait for the fill's own page, if the file has grown again. Another is started after so many attempts.
 const ATTEMPTS_PER_CHILD: u64 = 16;
-
-/// The other calls that read pages up to the kernel's size.
-const COPIES: [libc::c_long; 3] = [libc::SYS_sendfile, libc::SYS_splice, libc::SYS_copy_file_range];
 
 /// The access time that marks a `SETATTR` as a pause. It lies in the first seconds of 1970.
 const MARK: fuse::Timestamp = fuse::Timestamp { seconds: 7, nanos: 493_817_265 };
@@ -106,8 +104,7 @@ impl SizeCorrection {
         let call = |thread| processes::system_call(&**from.processes, thread);
         // The appender may have returned, and wait for the page as another reader.
         matches!(call(appender).await, ThreadCall::Known { number, .. } if !READS.contains(&number))
-            && matches!(call(reader).await, ThreadCall::Known { number, .. }
-                if READS.contains(&number) || COPIES.contains(&number))
+            && may_be_reading(&from.directory_of(reader), call(reader).await, from.header.nodeid)
     }
 
     /// `None` unless the kernel's size is seen to be beyond `end`.
