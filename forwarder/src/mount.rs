@@ -213,8 +213,13 @@ impl Mount {
         }
         let mut message = Bytes::from_owner(reply.slot().clone());
         // A stream has no offsets, and its flags are shared with other processes.
-        if inode.node.is_none() && !self.lender.as_ref().is_some_and(|lender| lender.has_shared_offset) {
-            appends::honour_no_append(header.pid, &mut operation, &mut message).await;
+        if inode.node.is_none()
+            && !self.lender.as_ref().is_some_and(|lender| lender.has_shared_offset)
+            && let Err(errno) = appends::honour_no_append(header.pid, &mut operation, &mut message).await
+        {
+            self.note_result(&operation, None);
+            self.interrupts.lock().remove(&header.unique);
+            return reply.error(errno);
         }
         let call = Call::new(self.clone(), header, inode, message);
         let mut running = std::pin::pin!(async {

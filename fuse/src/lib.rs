@@ -29,6 +29,7 @@
 //! ```
 
 pub mod abi;
+mod append_flag;
 mod compat;
 mod decode;
 mod directory;
@@ -48,6 +49,8 @@ mod thread_call;
 mod thread_status;
 
 pub use abi::{init_flags, open_flags};
+#[doc(hidden)]
+pub use append_flag::declines_append;
 pub use directory::{DirBuffer, FileType};
 pub use error::Error;
 pub use handshake::{Config, NegotiatedParams};

@@ -60,13 +60,6 @@ impl ThreadCall {
             if flags & flag as u64 != 0)
     }
 
-    /// Whether the thread with this directory of procfs writes at its offset in spite of `O_APPEND`.
-    pub fn declines_append(self, task: &Path) -> bool {
-        // An io_uring's worker shows the call during which it was started, but has no instruction pointer.
-        self.has_write_flag(libc::RWF_NOAPPEND)
-            && std::fs::read_to_string(task.join("syscall")).is_ok_and(|text| !text.ends_with(" 0x0\n"))
-    }
-
     fn of_error(task: &Path, error: &io::Error) -> ThreadCall {
         // A kernel without this file fails with ENOENT too.
         let is_gone = error.raw_os_error() == Some(libc::ESRCH)

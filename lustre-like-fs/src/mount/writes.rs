@@ -31,7 +31,8 @@ impl RequestTask {
             self.mount.refills.begin_write(ino, offset, data.clone(), flags & libc::O_APPEND != 0)
         };
         let mut unstored = (is_paged && !self.was_executed()).then(|| begin_write(&data, flags));
-        if flags & libc::O_APPEND != 0 && self.declines_append(offset).await {
+        let declined = self.declines_append(offset, flags).await;
+        if declined == Ok(true) {
             flags &= !libc::O_APPEND;
             unstored = unstored.map(|_| begin_write(&data, flags));
         }
@@ -86,7 +87,7 @@ impl RequestTask {
         };
         let overshoot = OnceLock::new();
         let store = || async {
-            restored?;
+            declined.and(restored)?;
             let (lock, written) = client.making_room(ino, attempt).await?;
             unstored.iter().for_each(|unstored| unstored.note_stored(written.end - written.start));
             // Only an append that is buffered learns where it went.
@@ -151,13 +152,17 @@ impl RequestTask {
         }))
     }
 
-    /// Whether a write at `offset` has `RWF_NOAPPEND`. Where that is the file's end, the flag changes nothing.
-    async fn declines_append(&self, offset: u64) -> bool {
+    /// Whether an append at `offset` has `RWF_NOAPPEND`. Where that is the file's end, the flag changes nothing.
+    async fn declines_append(&self, offset: u64, flags: i32) -> Result<bool, Errno> {
+        let thread = self.requester().thread().filter(|_| flags & libc::O_APPEND != 0);
+        let Some(thread) = thread else { return Ok(false) };
         let cache = self.client().cache().filter(|cache| cache.is_serving());
         let size = cache.and_then(|cache| Some(cache.state().attributes(self.header.nodeid)?.size));
-        let Some(thread) = self.requester().thread().filter(|_| size != Some(offset)) else { return false };
+        if size == Some(offset) {
+            return Ok(false);
+        }
         let call = Box::pin(processes::system_call(&*self.mount.processes, thread)).await;
-        call.declines_append(&self.requester().directory_of(thread))
+        fuse::declines_append(flags, &self.requester().directory_of(thread), call)
     }
 
     /// The last daemon's append may still run on its server, and need the revocation of the lock that this one takes.
