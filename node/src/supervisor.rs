@@ -20,6 +20,7 @@
 //! ```
 
 mod daemon;
+pub(crate) mod file_size_limit;
 pub(crate) mod flush;
 pub(crate) mod fuse_connection;
 mod hang_detector;
@@ -157,6 +158,7 @@ impl Supervisor {
     pub fn new(state: StateDir) -> Result<Supervisor, Error> {
         // As under systemd. A stricter umask would close the node's sockets and its /etc/hosts to other users.
         rustix::process::umask(0o022.into());
+        file_size_limit::lift()?;
         let config = state.load()?;
         let lock = claim(&state)?;
         let leases = LeaseReceiver::listen(&state)?;

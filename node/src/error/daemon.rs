@@ -53,6 +53,11 @@ pub enum DaemonError {
     OthersStranded { problem: String },
     #[error("stopped, but not cleanly: {}", .losses.join("; "))]
     UncleanStop { losses: Vec<String> },
+    #[error(
+        "a node cannot run with files limited to {bytes} bytes, and may not raise that limit; start it where \
+         `ulimit -H -f` is unlimited (see `fsize` in /etc/security/limits.conf, or systemd's `LimitFSIZE`)"
+    )]
+    FileSizeLimit { bytes: u64 },
 }
 
 impl DaemonError {

@@ -56,6 +56,7 @@ pub fn up(plan: &LocalConfig, tied: bool) -> Result<ClusterGuard, Error> {
         return Err(LocalError::DirInUse { dir: plan.dir.clone() }.into());
     }
     permission::check_fuse()?;
+    crate::supervisor::file_size_limit::lift()?;
     claim(&plan.dir)?;
     launch(plan, tied)
 }
@@ -72,6 +73,7 @@ pub fn start(dir: &Path) -> Result<u32, Error> {
     plan.check()?;
     check_owner(dir)?;
     permission::check_fuse()?;
+    crate::supervisor::file_size_limit::lift()?;
     keep(dir)?;
     launch(&plan, false)?;
     Ok(members(&plan).len() as u32)

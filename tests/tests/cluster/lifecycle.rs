@@ -21,7 +21,7 @@ fn assert_refused(ran: CommandOutput, reason: &str) {
 }
 
 /// Runs `ssi cluster down` on drop, since a restarted cluster is no longer tied to the test's pipe.
-struct DownOnDrop<'a>(&'a Cluster);
+pub struct DownOnDrop<'a>(pub &'a Cluster);
 
 impl Drop for DownOnDrop<'_> {
     fn drop(&mut self) {

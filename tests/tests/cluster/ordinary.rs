@@ -106,6 +106,32 @@ fn commands_go_on_after_a_freeze_without_root() {
 }
 
 #[test]
+fn a_limit_on_the_size_of_files_is_lifted_or_refused() {
+    if geteuid().is_root() {
+        return rerun_unprivileged("a_limit_on_the_size_of_files_is_lifted_or_refused", false);
+    }
+    let cluster = cluster!(2);
+    let under_limit = |limit: &str, line: &str| {
+        let mut command = Command::new("prlimit");
+        command.arg(format!("--fsize={limit}")).arg(ssi_binary()).args(line.split(' '));
+        command.env("SSI_DIR", &cluster.dir);
+        run(command)
+    };
+    ssi(&cluster, "cluster stop");
+    let first_node = format!("node start --dir {}", cluster.node_dir(1).display());
+    for line in ["cluster start", "cluster up", &first_node] {
+        let refused = under_limit("1000000", line);
+        assert!(refused.code == 1 && refused.err.contains("limited to 1000000 bytes"), "{line}: {refused:?}");
+    }
+
+    let _down = crate::lifecycle::DownOnDrop(&cluster);
+    let started = under_limit("1000000:unlimited", "cluster start");
+    assert_eq!(started.code, 0, "{started:?}");
+    cluster.ok(1, "dd if=/dev/zero of=/ssi/f bs=1M seek=8000 count=4 conv=fsync status=none");
+    assert_eq!(cluster.ok(2, "stat -c %s /ssi/f"), (8004_u64 << 20).to_string());
+}
+
+#[test]
 fn subordinate_ids_are_other_users() {
     if geteuid().is_root() {
         return rerun_unprivileged("subordinate_ids_are_other_users", true);
