@@ -24,6 +24,7 @@ pub mod error;
 pub mod local;
 mod monitor;
 mod mounts;
+mod owner;
 mod path_test;
 mod programs;
 mod protection;

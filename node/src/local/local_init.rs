@@ -177,7 +177,8 @@ fn wait_ready(
             noted = found.store();
             *running = Some(found);
         } else if line == "ready" {
-            return noted;
+            let record = |k| crate::owner::Owner::record(&plan.state(k).run_dir());
+            return noted.and_then(|()| members(plan).into_iter().try_for_each(record));
         } else {
             return Err(LocalError::Reported(line.replace('\t', "\n")).into());
         }

@@ -106,6 +106,37 @@ fn commands_go_on_after_a_freeze_without_root() {
 }
 
 #[test]
+fn a_selection_by_the_clusters_owner_finds_roots_jobs() {
+    if geteuid().is_root() {
+        return rerun_unprivileged("a_selection_by_the_clusters_owner_finds_roots_jobs", false);
+    }
+    let (cluster, own) = (cluster!(1), geteuid().as_raw());
+    cluster.ok(1, "cd /ssi; ssi slurm sbatch -H --wrap true; ssi slurm sbatch -H --wrap true");
+    let selections = [
+        "slurm squeue -h --me".to_owned(),
+        format!("slurm squeue -h -u {own}"),
+        format!("slurm sacct -n -u {own}"),
+    ];
+    for line in selections {
+        assert_eq!(ssi(&cluster, &line).lines().count(), 2, "{line}");
+        assert_eq!(cluster.ok(1, &format!("ssi {line} | wc -l")), "2", "{line}");
+    }
+    assert_eq!(ssi(&cluster, &format!("slurm squeue -h -u {}", own + 1)), "");
+    assert_eq!(
+        cluster.ok(1, &format!("ssi pbs qselect -u {own}@host; ssi pbs qstat -u {own} | grep -c root")),
+        "1.ssi\n2.ssi\n2"
+    );
+    assert_eq!(cluster.ok(1, &format!("ssi ps --user {own} --json | grep -c -m 1 root")), "1");
+
+    cluster.ok(1, &format!("ssi slurm scancel -u {own} 1"));
+    assert_eq!(ssi(&cluster, "slurm squeue -h -o %i").trim(), "2");
+    ssi(&cluster, "slurm scancel --me");
+    assert_eq!(ssi(&cluster, "slurm squeue -h"), "");
+    cluster.ok(1, "cd /ssi; ssi slurm sbatch --wait --wrap true");
+    assert!(ssi(&cluster, &format!("usage --jobs --user {own}")).contains("root"));
+}
+
+#[test]
 fn a_limit_on_the_size_of_files_is_lifted_or_refused() {
     if geteuid().is_root() {
         return rerun_unprivileged("a_limit_on_the_size_of_files_is_lifted_or_refused", false);

@@ -5,6 +5,7 @@ pub mod process_list;
 
 use crate::cli::commands::{CommandResult, find_node, print_json};
 use crate::client::view;
+use crate::owner::Owner;
 use crate::units::format_bytes;
 use crate::{Error, say};
 use admin::SocketPaths;
@@ -44,8 +45,9 @@ pub struct Ps {
 
 impl Ps {
     /// Prints the selected processes.
-    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+    pub fn run(mut self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
+        self.user.iter_mut().for_each(|user| Owner::of(&sockets).rename(user));
         let (table, _) = view(&sockets)?;
         let ProcessList { mut rows, silent } = fetch(&sockets, self.job.is_some() || self.json)?;
         let mut users = UserNames::default();

@@ -4,6 +4,7 @@ use crate::Error;
 use crate::cli::commands::cluster::transitions::utc;
 use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::error::UsageError;
+use crate::owner::Owner;
 use crate::sys::{user_id, user_name};
 use crate::units::format_bytes;
 use admin::SocketPaths;
@@ -50,11 +51,13 @@ impl Usage {
             user_id(name).ok_or_else(|| Error::from(UsageError::UnknownUser { name: name.clone() }))
         };
         let uid = self.user.as_ref().map(known).transpose()?;
+        let sockets = SocketPaths::find(dir)?;
+        let uid = uid.map(|uid| Owner::of(&sockets).uid_inside(uid));
         if self.batch.is_wanted() {
-            return self.batch.run(&SocketPaths::find(dir)?, uid, self.last, self.summary, self.json);
+            return self.batch.run(&sockets, uid, self.last, self.summary, self.json);
         }
         let max = if self.summary { ALL } else { self.last };
-        let finished = SocketPaths::find(dir)?.ask(RequestKind::Usage(UsageRequest { uid, max }))?.finished;
+        let finished = sockets.ask(RequestKind::Usage(UsageRequest { uid, max }))?.finished;
         match (self.summary, self.json) {
             (false, false) => print_table(
                 &[

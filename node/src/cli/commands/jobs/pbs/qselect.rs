@@ -3,6 +3,7 @@
 use super::attributes::{is_destination, state_letter};
 use crate::cli::commands::{CommandResult, print_json};
 use crate::client::jobs::{connect, user};
+use crate::owner::Owner;
 use crate::say;
 use admin::SocketPaths;
 use batch::{Job, ListingFilter};
@@ -63,9 +64,11 @@ impl Qselect {
             && (self.users.is_empty() || self.users.iter().any(is_owner))
     }
 
-    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+    pub fn run(mut self, dir: Option<&Path>) -> CommandResult {
+        let sockets = SocketPaths::find(dir)?;
+        self.users.iter_mut().for_each(|user| Owner::of(&sockets).rename(user));
         let filter = ListingFilter { ended: self.ended || self.history, subjobs: self.subjobs };
-        let jobs = connect(&SocketPaths::find(dir)?)?.list(filter)?;
+        let jobs = connect(&sockets)?.list(filter)?;
         let mut ids = jobs.iter().filter(|job| self.is_wanted(job)).map(|job| job.full_id().to_string());
         if self.json { print_json(&ids.collect()) } else { ids.try_for_each(|id| say!("{id}")).map(|()| 0) }
     }

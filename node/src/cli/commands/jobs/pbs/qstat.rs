@@ -7,6 +7,7 @@ use super::change::{FINISHED_JOB, UNKNOWN_JOB};
 use crate::cli::commands::CommandResult;
 use crate::client::jobs::{connect, printable, targets, user};
 use crate::client::view;
+use crate::owner::Owner;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::View;
@@ -83,8 +84,9 @@ pub struct Qstat {
 }
 
 impl Qstat {
-    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+    pub fn run(mut self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
+        self.users.iter_mut().for_each(|user| Owner::of(&sockets).rename(user));
         let (mut queue, as_json) = (connect(&sockets)?, self.json || self.format.is_some());
         if (self.full || as_json) && !self.queue && !self.server {
             queue.request_details();

@@ -206,7 +206,7 @@ impl Sacct {
         Ok(())
     }
 
-    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+    pub fn run(mut self, sockets: &SocketPaths) -> CommandResult {
         if self.helpformat {
             return print_lines(&String::from_iter(FIELDS.iter().flat_map(|field| [field.name, "\n"])));
         }
@@ -215,6 +215,7 @@ impl Sacct {
             |list: &String| Vec::from_iter(list.split(',').filter_map(|id| id.split('.').next())).join(",");
         let (format, ids) = (self.format()?, Ids::parse(&Vec::from_iter(self.jobs.iter().map(of_jobs)))?);
         let (cluster, mut queue) = (crate::client::view(sockets)?, connect(sockets)?);
+        self.filter.resolve_users(sockets);
         let nodes = selection::nodes(self.filter.nodelist.as_deref(), &cluster)?;
         let start = self.starttime.or(instant("today").ok().filter(|_| ids.is_empty())).unwrap_or(0);
         let mut jobs = ids.fetch(&mut queue, true)?;

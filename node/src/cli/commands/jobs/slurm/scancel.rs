@@ -70,7 +70,7 @@ impl Scancel {
         Ok(())
     }
 
-    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+    pub fn run(mut self, sockets: &SocketPaths) -> CommandResult {
         let ids = Ids::parse(&self.jobs)?;
         if ids.is_empty() && self.filter == Filter::default() {
             return Err(Problem::Expected("job ids, or an option such as --me or --name")
@@ -80,6 +80,7 @@ impl Scancel {
         if self.filter.has_other_partition() {
             return Err(Problem::Unsupported("all jobs are in the partition batch").at("--partition").into());
         }
+        self.filter.resolve_users(sockets);
         let nodes = selection::nodes(self.filter.nodelist.as_deref(), &crate::client::view(sockets)?)?;
         let mut queue = crate::client::jobs::connect(sockets)?;
         let mut jobs = ids.fetch(&mut queue, false)?;

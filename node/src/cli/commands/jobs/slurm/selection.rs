@@ -2,6 +2,8 @@
 
 use super::job_row::STATES;
 use crate::Error;
+use crate::owner::Owner;
+use admin::SocketPaths;
 use admin::wire::View;
 use batch::slurm::{PARTITION, Problem, values};
 use batch::{Array, Client, Job, JobNumber, ListingFilter};
@@ -129,6 +131,9 @@ pub struct Filter {
     /// Only your own jobs.
     #[arg(long)]
     me: bool,
+    /// The caller's uid in the cluster, once [`Filter::resolve_users`] has found it.
+    #[arg(skip)]
+    caller: Option<u32>,
     /// Only jobs with these names.
     #[arg(short, long, value_name = "LIST", value_delimiter = ',')]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -149,6 +154,13 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Translates the users to those of the cluster. This must precede [`Filter::admits`].
+    pub fn resolve_users(&mut self, sockets: &SocketPaths) {
+        let (owner, own) = (Owner::of(sockets), rustix::process::geteuid().as_raw());
+        self.users.iter_mut().for_each(|uid| *uid = owner.uid_inside(*uid));
+        self.caller = Some(if sockets.in_view { own } else { owner.uid_inside(own) });
+    }
+
     pub fn has_other_partition(&self) -> bool {
         self.partition.as_ref().is_some_and(|name| name != PARTITION)
     }
@@ -156,7 +168,7 @@ impl Filter {
     /// `nodes` are those of [`Filter::nodelist`].
     pub fn admits(&self, job: &Job, state: &str, nodes: &[u32]) -> bool {
         (self.users.is_empty() || self.users.contains(&job.uid))
-            && (!self.me || job.uid == rustix::process::geteuid().as_raw())
+            && (!self.me || Some(job.uid) == self.caller)
             && (self.names.is_empty() || self.names.contains(&job.name))
             && (self.accounts.is_empty() || self.accounts.contains(&job.account))
             && (self.states.is_empty() || self.states.iter().any(|own| own == state || own == "ALL"))

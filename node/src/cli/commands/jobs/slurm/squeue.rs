@@ -95,7 +95,7 @@ pub struct Squeue {
 }
 
 impl Squeue {
-    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+    pub fn run(mut self, sockets: &SocketPaths) -> CommandResult {
         let default = if self.start {
             START
         } else if self.listing.long {
@@ -105,6 +105,7 @@ impl Squeue {
         };
         let (format, ids) = (self.listing.format(FIELDS, "SQUEUE_FORMAT", default)?, Ids::parse(&self.jobs)?);
         let (cluster, mut queue) = (crate::client::view(sockets)?, connect(sockets)?);
+        self.filter.resolve_users(sockets);
         let nodes = selection::nodes(self.filter.nodelist.as_deref(), &cluster)?;
         if format.has("StartTime") {
             queue.request_details();
