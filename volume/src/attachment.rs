@@ -33,12 +33,16 @@ impl Attachment {
 
     /// All of this node's, each before the one that it is mounted in.
     pub fn all() -> Vec<(Name, Attachment)> {
-        let entries = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
-        let names = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let names = names_in(Path::new(DIRECTORY)).into_iter().flatten();
         let mut all: Vec<_> = names.filter_map(|name| Attachment::of(&name).map(|own| (name, own))).collect();
         all.sort_by(|(_, one), (_, other)| other.directory.cmp(&one.directory));
         all
     }
+}
+
+/// The volumes that have a file in a node's [`DIRECTORY`], whether they are still attached or not.
+pub fn names_in(directory: &Path) -> std::io::Result<impl Iterator<Item = Name> + use<>> {
+    Ok(fs::read_dir(directory)?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
 }
 
 /// Keeps this node's other processes from attaching, resizing or releasing a volume.

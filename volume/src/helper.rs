@@ -66,7 +66,14 @@ impl Mounter {
     /// The command that syncs the node's volumes and leaves them mounted; `None` if it has never had one, or after
     /// [`Mounter::release_all`].
     pub fn sync_command(self) -> Option<Command> {
-        (self.is_used() && !self.in_view(attachment::STOPPING).exists()).then(|| self.command("sync"))
+        (self.may_have_volumes() && !self.in_view(attachment::STOPPING).exists())
+            .then(|| self.command("sync"))
+    }
+
+    /// A refused command leaves only its lock file. It needs no helper, which an ordinary user could not run.
+    fn may_have_volumes(self) -> bool {
+        attachment::names_in(&self.in_view(attachment::DIRECTORY))
+            .map_or_else(|_| self.is_used(), |mut names| names.next().is_some())
     }
 
     fn is_used(self) -> bool {

@@ -137,6 +137,18 @@ fn a_selection_by_the_clusters_owner_finds_roots_jobs() {
 }
 
 #[test]
+fn a_refused_volume_leaves_the_stop_clean_without_root() {
+    if geteuid().is_root() {
+        return rerun_unprivileged("a_refused_volume_leaves_the_stop_clean_without_root", false);
+    }
+    let cluster = cluster!(1);
+    assert_eq!(cluster.sh(1, "ssi volume mount missing /ssi/point").code, 1);
+    assert_eq!(cluster.ok(1, "ls -A /run/ssi/volumes"), ".missing.lock");
+    ssi(&cluster, "cluster stop");
+    ssi(&cluster, "cluster down");
+}
+
+#[test]
 fn a_limit_on_the_size_of_files_is_lifted_or_refused() {
     if geteuid().is_root() {
         return rerun_unprivileged("a_limit_on_the_size_of_files_is_lifted_or_refused", false);
