@@ -12,6 +12,7 @@ mod faults;
 mod fencing;
 mod files;
 mod groups;
+mod injection;
 mod ipc;
 mod isolation;
 mod jobs;

@@ -1,35 +1,14 @@
 //! A cluster whose state directories are slow to sync.
 
+use crate::injection::Injection;
 use ssi_tests::{Cluster, cluster, run, wait_until};
-use std::process::{Child, Command};
 use std::time::Duration;
 
 const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
-/// Delays some system calls of a node's `ssid`, until this is dropped.
-struct Delay(Child);
-
-impl Delay {
-    fn of(cluster: &Cluster, node: u32, calls: &str, length: &str) -> Delay {
-        let pid = cluster.process(node, "ssid")[0];
-        let mut strace = Command::new("strace");
-        strace.args(["-fqq", "-o/dev/null", &format!("-p{pid}"), &format!("--trace={calls}")]);
-        let delay = Delay(strace.arg(format!("--inject={calls}:delay_enter={length}")).spawn().unwrap());
-        wait_until("strace has attached to each thread", WAIT_LIMIT, || {
-            let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-            threads
-                .filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok())
-                .all(|status| !status.contains("TracerPid:\t0\n"))
-        });
-        delay
-    }
-}
-
-impl Drop for Delay {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Delays some system calls of a node's `ssid`.
+fn delay(cluster: &Cluster, node: u32, calls: &str, length: &str) -> Injection {
+    Injection::start(cluster.process(node, "ssid")[0], calls, &format!("delay_enter={length}"), None)
 }
 
 #[test]
@@ -42,7 +21,7 @@ fn a_node_serves_while_it_stores_a_new_key() {
     };
     let (daemon, draft) = (cluster.process(1, "ssid"), cluster.node_dir(1).join("key.new"));
     std::thread::scope(|scope| {
-        let _delay = Delay::of(&cluster, 1, "fsync", "1000s");
+        let _delay = delay(&cluster, 1, "fsync", "1000s");
         let first = scope.spawn(rekey);
         wait_until("the key is being stored", WAIT_LIMIT, || draft.exists());
         assert_eq!(cluster.ok(2, "onnode 1 hostname"), "node1");
@@ -59,7 +38,7 @@ fn a_node_serves_while_it_stores_a_new_key() {
 fn changes_from_another_node_are_answered_although_each_sync_takes_seconds() {
     let cluster = cluster!(2, "--lease", "3s", "--failure-timeout", "15s");
     cluster.ok(2, "cd /ssi; ssi job submit -h -- true");
-    let _delay = Delay::of(&cluster, 1, "fdatasync", "3100ms");
+    let _delay = delay(&cluster, 1, "fdatasync", "3100ms");
     assert!(cluster.ok(2, "cd /ssi; ssi job submit -h -- true").starts_with('2'));
     cluster.ok(2, "ssi node drain 2");
 }
