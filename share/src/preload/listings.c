@@ -25,8 +25,9 @@ int close(int fd) {
     return NEXT(close)(fd);
 }
 
+/* The server turns EBUSY into NFS4ERR_DELAY. After EAGAIN, it would repeat a stat until the name exists again. */
 int retried_in_listing(int result) {
-    if (result < 0 && listed >= 0 && (errno == ENOENT || errno == ESTALE)) errno = EAGAIN;
+    if (result < 0 && listed >= 0 && (errno == ENOENT || errno == ESTALE)) errno = EBUSY;
     return result;
 }
 

@@ -1,6 +1,7 @@
 //! Files on which nfs-ganesha by itself goes wrong.
 
 use super::serve;
+use crate::injection::Injection;
 
 #[test]
 fn odd_modes_acls_and_quotas_show_and_count_as_on_a_node() {
@@ -60,4 +61,16 @@ fn a_client_creates_a_name_that_a_job_keeps_removing() {
     });
     results.remove("DELAY");
     assert_eq!(Vec::from_iter(results), ["None"]);
+}
+
+#[test]
+fn a_client_repeats_a_listing_whose_entry_vanishes_between_two_looks_at_it() {
+    let Some((cluster, mut client)) = serve("touch gone kept", 120) else { return };
+    client.run("m = Mount('10.77.0.100:/lab')");
+    let server = cluster.process(1, "ganesha.nfsd")[0];
+    let removal = Injection::start(server, "newfstatat", "error=ENOENT:when=2+", Some("gone"));
+    assert_eq!(client.ask("m.list('/')"), "DELAY");
+    drop(removal);
+    cluster.ok(1, "rm /ssi/lab/gone");
+    assert_eq!(client.ask("m.list('/')"), "kept");
 }
