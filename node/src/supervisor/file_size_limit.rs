@@ -1,4 +1,4 @@
-//! Frees a node from the `ulimit -f` of whoever starts it.
+//! Removes the `ulimit -f` that a node inherits.
 //!
 //! Users decide how long a store's files get, and the kernel ends a daemon that writes beyond the limit. The restarted
 //! daemon would repeat that write for ever, so no finite limit is safe.
